@@ -38,7 +38,8 @@ from raftstate.state.machine import StateMachine
 from tests.support.api.acl import ROOT, guarded, token_with
 from tests.support.api.http_api import serving
 from tests.support.http.raw import RawClient
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 Figures = dict[str, float]
 TIMES = 10
@@ -193,7 +194,7 @@ async def watchers(size: int) -> Figures:
             assert not answers
             cpu = Cpu()
             await node.put("/v1/agent/service/register", register | {"Port": 7})
-            await until(lambda: len(answers) == size)
+            await eventually(lambda: len(answers) == size)
             spent = cpu.ms()
             for transport, _ in made:
                 transport.close()
@@ -241,7 +242,7 @@ async def streams(size: int) -> Figures:
         for writer in writers:
             writer.close()
         sidecars = client.sidecar, server.sidecar
-        await until(lambda: len(ended) == size and not any(one.live_calls() for one in sidecars), 300.0)
+        await eventually(lambda: len(ended) == size and not any(one.live_calls() for one in sidecars), 300.0)
         return {"until all are closed, CPU-ms": cpu.ms()}
 
 

@@ -27,7 +27,7 @@ import aiohttp
 from cli.local.cluster.supervisor import Supervisor
 from tests.chaos import planted_server
 from tests.chaos.support_chaos import REQUEST_ID_HEADER, SETTLE_S, kill_and_restart_all, server_processes
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 
 PREFIX = "kill-all"
 CLIENTS = 8

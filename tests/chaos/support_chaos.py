@@ -9,7 +9,6 @@ import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 from cli.local.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 from cli.local.chaos.linearizability import check
@@ -18,6 +17,7 @@ from cli.local.cluster.supervisor import Supervisor
 from node.host.installation import LICTOR
 from tests.support.nodes.supervised import supervised
 from tests.support.ports import cluster_offset
+from tests.support.promises import wait_until
 
 SETTLE_S = 60.0
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
@@ -49,15 +49,6 @@ def server_processes(
         yield supervisor
 
 
-def until(condition: Callable[[], Any], what: str, timeout_s: float = SETTLE_S) -> Any:
-    """Return what `condition` returns once it is true; fail with `what` was awaited after `timeout_s`."""
-    deadline = time.monotonic() + timeout_s
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"still not after {timeout_s:g} s: {what}"
-        time.sleep(0.02)
-    return found
-
-
 def leader_of(supervisor: Supervisor, among: Sequence[str] = ()) -> str:
     """Return the leader; with `among`, wait until one of these leads."""
 
@@ -65,7 +56,7 @@ def leader_of(supervisor: Supervisor, among: Sequence[str] = ()) -> str:
         found = [one for one in supervisor.status() if one.raft == "leader" and (not among or one.name in among)]
         return max(found, key=lambda one: one.term).name if found else ""
 
-    return str(until(leading, f"one of {', '.join(among) or 'the servers'} leads"))
+    return str(wait_until(leading, what=f"one of {', '.join(among) or 'the servers'} leads"))
 
 
 class Witness:
@@ -134,7 +125,7 @@ class Witness:
             self.read(node, key, mode)
             return len(self.operations) > count
 
-        until(answered, f"{node} answers a {mode} read of {key}")
+        wait_until(answered, what=f"{node} answers a {mode} read of {key}")
         return self.operations[-1].value
 
     def violations(self) -> list[str]:

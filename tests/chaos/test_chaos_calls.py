@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pytest_lictor import MeshError
-from tests.chaos.support_chaos import until
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -168,7 +168,9 @@ def test_why_names_an_injected_reset(mesh):
             round_trip_s(connection)
 
     with mesh.reset("web", "db"), mesh.traffic(call, rate=10):
-        until(lambda: "to stop the test early" in mesh.run("why web db", check=False).stdout, "why names the fault")
+        wait_until(
+            lambda: "to stop the test early" in mesh.run("why web db", check=False).stdout, what="why names the fault"
+        )
 
 
 def test_the_applied_configuration_hides_unreadable_upstreams(mesh):

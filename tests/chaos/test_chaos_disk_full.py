@@ -16,7 +16,8 @@ import pytest
 from cli.local.chaos.system_faults import SmallDisks
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
-from tests.chaos.support_chaos import leader_of, server_processes, until
+from tests.chaos.support_chaos import leader_of, server_processes
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -104,19 +105,19 @@ def test_a_server_with_a_full_disk_stops_and_recovers(means: str, role: str, tmp
         writer = _Writer(cluster, well)
         writer.start()
         try:
-            until(lambda: len(writer.acknowledged) > 5, "writes are acknowledged")
+            wait_until(lambda: len(writer.acknowledged) > 5, what="writes are acknowledged")
             disks.fill(victim)
-            until(lambda: cluster.state(victim) == DEAD, f"{victim}, whose disk is full, stops")
+            wait_until(lambda: cluster.state(victim) == DEAD, what=f"{victim}, whose disk is full, stops")
             writer.value = "small"  # the other disks are no larger
             said = cluster.log_tail(victim, 4)
             assert f"raft has stopped: {JOURNAL}" in said, said
             assert "stopped: node=" in said, said  # in good order
             if means == "tmpfs":
                 cluster.start([victim])
-                until(lambda: cluster.state(victim) == DEAD, f"{victim} does not start on a full disk")
+                wait_until(lambda: cluster.state(victim) == DEAD, what=f"{victim} does not start on a full disk")
                 assert f"Error: {JOURNAL}" in cluster.log_tail(victim, 1)
             before = len(writer.acknowledged)
-            until(lambda: len(writer.acknowledged) > before + 20, "the others go on to take writes")
+            wait_until(lambda: len(writer.acknowledged) > before + 20, what="the others go on to take writes")
             disks.free(victim)
             cluster.start([victim])
             cluster.wait_ready([victim], lambda _text: None)
@@ -125,4 +126,4 @@ def test_a_server_with_a_full_disk_stops_and_recovers(means: str, role: str, tmp
             writer.join()
         expected = set(writer.acknowledged)
         assert expected <= _keys(cluster, well[0], "consistent")
-        until(lambda: expected <= _keys(cluster, victim, "stale"), f"{victim} catches up")
+        wait_until(lambda: expected <= _keys(cluster, victim, "stale"), what=f"{victim} catches up")

@@ -18,7 +18,8 @@ import pytest
 from benchmarks.control_plane.hand_over import Loop
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
-from tests.chaos.support_chaos import leader_of, server_processes, term_of, until
+from tests.chaos.support_chaos import leader_of, server_processes, term_of
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +51,9 @@ def _has_ended(cluster: Supervisor, node: str) -> bool:
 
 def _writes_go_on(loops: Sequence[Loop], what: str) -> None:
     counts = [len(loop.done_at) for loop in loops]
-    until(lambda: all(len(loop.done_at) >= count + 20 for loop, count in zip(loops, counts, strict=True)), what)
+    wait_until(
+        lambda: all(len(loop.done_at) >= count + 20 for loop, count in zip(loops, counts, strict=True)), what=what
+    )
 
 
 @pytest.mark.parametrize("stop", [_sigterm, _leave], ids=["SIGTERM", "lictor leave"])
@@ -66,7 +69,7 @@ def test_a_leader_transfers_leadership_before_a_graceful_stop(
                 loop.start()
             _writes_go_on(loops, "both write")
             stop(cluster, old)
-            until(partial(_has_ended, cluster, old), f"{old} ends")
+            wait_until(partial(_has_ended, cluster, old), what=f"{old} ends")
             _writes_go_on(loops, "both write without the old leader")
             for loop in loops:
                 loop.end()

@@ -17,7 +17,8 @@ from cli.local.chaos.linearizability import check, session_violations
 from cli.local.chaos.system_faults import clock_skew_prefix
 from cli.local.chaos.workload import Client, Recorder
 from cli.local.cluster.supervisor import Supervisor
-from tests.chaos.support_chaos import leader_of, server_processes, until
+from tests.chaos.support_chaos import leader_of, server_processes
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -86,7 +87,9 @@ async def test_minutes_of_clock_skew_break_no_guarantee(tmp_path: Path) -> None:
                 await asyncio.to_thread(_transfer, cluster, min(set(cluster.names) - led))
                 led.add(await asyncio.to_thread(leader_of, cluster))
                 await asyncio.sleep(LOAD_S)
-            await asyncio.to_thread(until, lambda: len(recorder.operations) > OPERATIONS_MIN, "enough was answered")
+            await asyncio.to_thread(
+                wait_until, lambda: len(recorder.operations) > OPERATIONS_MIN, "enough was answered"
+            )
             for client in clients:
                 client.stopping = True
         assert [verdict for verdict in check(recorder.operations) if not verdict.linearizable] == []

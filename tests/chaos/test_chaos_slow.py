@@ -13,7 +13,8 @@ from cli.local.chaos import report
 from cli.local.chaos.runner import Options, run
 from cli.local.chaos.topology import Topology
 from pytest_lictor import Mesh, MeshError, Node
-from tests.chaos.support_chaos import server_processes, until
+from tests.chaos.support_chaos import server_processes
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -33,14 +34,14 @@ def test_a_cluster_with_slow_disks_replaces_its_leader(mesh: Mesh) -> None:
     for server in mesh.servers:
         server.slow_disk(0.8)
     with mesh.leader.kill():
-        until(lambda: writes(client), "a write")
+        wait_until(lambda: writes(client), what="a write")
     began_at = time.monotonic()
     assert writes(client)
     assert time.monotonic() - began_at > 0.8
     slow_disks = {("server-disk-slow", server.name) for server in mesh.servers}  # also the one that was restarted
-    until(lambda: writes(client) and findings(client) >= slow_disks, "the slow disks in status")
+    wait_until(lambda: writes(client) and findings(client) >= slow_disks, what="the slow disks in status")
     mesh.heal()
-    until(lambda: writes(client) and not findings(client) & slow_disks, "fast disks in status")
+    wait_until(lambda: writes(client) and not findings(client) & slow_disks, what="fast disks in status")
 
 
 def test_status_does_not_advise_recovery_while_an_election_waits_for_disks(mesh: Mesh) -> None:
@@ -48,11 +49,13 @@ def test_status_does_not_advise_recovery_while_an_election_waits_for_disks(mesh:
     leader, followers = mesh.leader, mesh.followers
     hung_disks = [server.slow_disk(3600) for server in followers]
     leader.kill()
-    until(lambda: {code for code, _ in findings(followers[0])} >= {"quorum-lost", "server-disk-slow"}, "the causes")
+    wait_until(
+        lambda: {code for code, _ in findings(followers[0])} >= {"quorum-lost", "server-disk-slow"}, what="the causes"
+    )
     assert "do not recover the cluster" in followers[0].run("status -json", check=False).stdout
     for fault in hung_disks:
         fault.undo()
-    until(lambda: writes(client), "a write")
+    wait_until(lambda: writes(client), what="a write")
 
 
 def test_status_names_a_slow_link_and_the_server_that_falls_behind(mesh: Mesh) -> None:
@@ -61,8 +64,8 @@ def test_status_names_a_slow_link_and_the_server_that_falls_behind(mesh: Mesh) -
     with follower.slow_link(bandwidth="1mbit"):
         for _ in range(30):
             assert writes(leader, 400_000)
-        until(lambda: findings(leader) >= expected, "the slow link in status")
-    until(lambda: not findings(leader) & expected, "a fast link in status")
+        wait_until(lambda: findings(leader) >= expected, what="the slow link in status")
+    wait_until(lambda: not findings(leader) & expected, what="a fast link in status")
     with pytest.raises(MeshError, match="is not a server"):
         mesh.clients[0].slow_disk(1)
 

@@ -8,12 +8,13 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tests.support import promises
 from tests.support.promises import PATIENCE_S
 from tests.support.system.hosts import IPV4, Host, Network
 
@@ -22,6 +23,7 @@ POLL_S = 0.1
 STARTS_S = 3 * PATIENCE_S
 """Several agents start at once, each on a machine of its own, and here all share one."""
 LICTOR = (sys.executable, "-P", "-m", "cli")
+wait_until = partial(promises.wait_until, timeout_s=STARTS_S)
 
 
 def environment() -> dict[str, str]:
@@ -125,14 +127,6 @@ class HostCluster:
         with log.open("wb") as output:
             host.start(*command, cwd=host.directory, env=environment(), stdout=output, stderr=output)
         wait_until(lambda: "is ready" in log.read_text())
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait for what no event announces."""
-    deadline = time.monotonic() + STARTS_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(POLL_S)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tests.hosts import support_migration_workload as workload
+from tests.support import promises
 from tests.support.nodes.dev_agent import LICTOR
 from tests.support.system.hosts import Host, Network
 
@@ -48,11 +49,7 @@ class Attempt(NamedTuple):
 
 
 def until(condition: Callable[[], Any], what: str) -> Any:
-    deadline = time.monotonic() + WAIT_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.3)
-    return value
+    return promises.wait_until(condition, WAIT_S, what=what)
 
 
 def curl(path: str, token: str = ROOT) -> tuple[str, ...]:

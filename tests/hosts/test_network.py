@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.system.hosts import IPV4, IPV6, Host, Network
 
 SEND = "import socket, sys; socket.create_connection((sys.argv[1], 7), 0.5).recv(9)"

@@ -13,7 +13,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -24,6 +23,7 @@ from typing import Any, NamedTuple, TypeVar
 import psutil
 
 from tests.kubernetes.images import PAUSE, ROOT, write_images
+from tests.support import promises
 
 PROGRAMS = Path("/opt/kubernetes")
 """Where ``.ci/install.sh`` puts conda-forge's programs (``env``) and Debian's (``deb``)."""
@@ -62,15 +62,7 @@ def missing_programs() -> list[str]:
 
 def wait_for(condition: Callable[[], T], what: str, timeout_s: float = PATIENCE_S) -> T:
     """Return the first true result of a condition. A failed assertion or command counts as false."""
-    deadline, last = time.monotonic() + timeout_s, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except AssertionError as error:
-            last = f": {error}"
-        time.sleep(0.5)
-    raise AssertionError(f"timed out waiting for {what}{last}")
+    return promises.wait_until(condition, timeout_s, what=what, ignoring=(AssertionError,))
 
 
 def _run(command: list[str], stdin: str = "", *, check: bool = True) -> subprocess.CompletedProcess[str]:

@@ -21,7 +21,7 @@ from tests.property.transfers.envoy import running_envoy
 from tests.property.transfers.paths import CA, proxies
 from tests.property.transfers.wire import Wire, meanwhile
 from tests.support.envoy.sidecars import need_envoy
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.timing.socket_time import in_socket_time, pause
 
 SEEDS = range(150)
@@ -138,7 +138,7 @@ async def test_a_peer_that_makes_no_progress_is_closed_at_its_timeout(name: str)
             await asyncio.sleep(settling_s)
             await pause(timeout_s - 1 - settling_s)
             assert path.caller.sidecar.live_calls() == 1
-            await until(lambda: not path.caller.sidecar.live_calls(), SETTLING_S + 4)
+            await eventually(lambda: not path.caller.sidecar.live_calls(), SETTLING_S + 4)
 
 
 @pytest.mark.parametrize("size", [60_000, 150_000])

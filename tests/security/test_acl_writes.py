@@ -25,9 +25,8 @@ from raftstate.model.values.pods import BoundPod
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
 from tests.support.api.http_api import SigningBackend, TestCa
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.provider import Signer
 
 

@@ -21,8 +21,8 @@ from raftstate.model.rows.kv import KVEntry, Session
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
+from tests.support.promises import eventually
 
 ACL = "acl_enabled = true\n[liveness]\nnode_ttl = '1s'\nheartbeat = '100ms'\n"
 OWN, OTHER = Node(node="client-1", address="127.0.0.1"), Node(node="client-2", address="127.0.0.2")

@@ -14,8 +14,8 @@ from raftstate.model.rows.certificates import ExternalCaState
 from raftstate.model.values.identity import SpiffeId
 from raftstate.state import certificate_authority
 from raftstate.state.commands import SetExternalCa
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
+from tests.support.promises import eventually
 from tests.support.timing.clocks import set_day
 
 

@@ -15,8 +15,7 @@ from cli.commands.connect.envoy import find_binary
 from node.api.envoy.server import ADS_SERVICE
 from node.processes.sidecar.envoy_bootstrap import Admin, bootstrap
 from tests.support.envoy.sidecars import need_envoy
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import until
+from tests.support.promises import PATIENCE_S, eventually
 
 TOKEN = "11111111-2222-3333-4444-555555555555"
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -48,7 +47,7 @@ async def test_the_envoy_admin_endpoint_does_not_expose_the_token(tmp_path: Path
     ]  # fmt: skip
     envoy = await asyncio.create_subprocess_exec(*command)
     try:
-        await until(lambda: TOKEN in shown and admin.exists(), PATIENCE_S)
+        await eventually(lambda: TOKEN in shown and admin.exists())
         for page in ("config_dump", "config_dump?include_eds", "server_info", "init_dump", "clusters", "stats"):
             text = await asyncio.to_thread(_get, f"http://{admin.read_text()}/{page}")
             assert text

@@ -18,9 +18,8 @@ from raftstate.model.levels import LEVEL
 from raftstate.model.rows import new_defaults
 from raftstate.state.commands import ForgetHost, KVSet
 from raftstate.state.hosts import Hosts
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.clocks import set_day
 from tests.support.trust.joining import create, is_accepted, joined_files, renew
 

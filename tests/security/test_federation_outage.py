@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from tests.support.consul.discovery_across_datacenters import Agent
 from tests.support.nodes.federation import Federation, federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 NODES = ("server-1", "client-1")
@@ -20,9 +20,7 @@ KEY = "/v1/kv/k?dc=dc2&stale"
 
 
 async def until(request: Callable[..., Awaitable[Any]], expected: Any, *args: Any) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while await request(*args) != expected:  # noqa: ASYNC110 - polls the API
-            await asyncio.sleep(0.02)
+    await eventually(lambda: request(*args), equals=expected)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

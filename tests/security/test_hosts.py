@@ -42,9 +42,9 @@ from raftstate.state.commands import CatalogRegister, UpsertToken
 from raftstate.state.levels import level_of
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotDecoder
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.nodes.cluster_steps import pieces_of
+from tests.support.promises import eventually
 from tests.support.trust.joining import connect, create, is_accepted, join, joined_files, renew
 
 

@@ -48,7 +48,7 @@ from tests.support.http.http2_cases import (
     settings,
     window,
 )
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.timing.virtual_time import in_virtual_time
 
 GREETS = SETTINGS + ACK
@@ -273,7 +273,7 @@ SHORT_S = 0.03
 async def test_a_client_that_does_not_acknowledge_settings_is_disconnected(direction: str, said: bytes) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(said)
-        await until(lambda: v.client.over)
+        await eventually(lambda: v.client.over)
         assert v.client.codes == [E.SETTINGS_TIMEOUT]
 
 
@@ -287,9 +287,9 @@ async def test_a_server_that_does_not_send_or_acknowledge_settings_is_disconnect
         v.send(PREFACE + SETTINGS + ACK + ASKED_ALL)
         await turns()
         v.far.peer.write(said)
-        await until(lambda: v.far.over)
+        await eventually(lambda: v.far.over)
         assert v.far.codes == [E.SETTINGS_TIMEOUT]
-        await until(lambda: v.under_way == 0)
+        await eventually(lambda: v.under_way == 0)
         assert answers(v) == [(1, b"502")] or v.client.resets == [(1, E.INTERNAL_ERROR)]
         assert not v.client.over
 

@@ -18,8 +18,9 @@ from cryptography.x509.oid import NameOID
 from node.api.http.requests.context import HttpOptions
 from node.api.http.server.front import listener
 from node.api.http.server.front.guards import Admission, FrontOptions, client_of
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
 from tests.support.http.raw import RawClient
+from tests.support.promises import eventually
 
 GET = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10000\r\n\r\n"

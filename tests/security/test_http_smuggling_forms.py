@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.http.filter import OWN_URI, App, Seen, rig
 from tests.support.http.smuggling import CHUNKED, EVIL, GET, POLICY, POST, is_harmless, is_refused
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 
 UPGRADE = b"Connection: upgrade\r\nUpgrade: websocket\r\n"
 
@@ -170,7 +170,7 @@ async def test_an_unterminated_chunk_never_becomes_a_request(size: bytes, pieces
     async with rig(policy=POLICY) as r:
         with pytest.raises(ConnectionError):
             await r.exchange(CHUNKED + size + b"\r\n" + EVIL + b"\r\n0\r\n\r\n" + EVIL, pieces=pieces)
-        await until(lambda: not r.app.writers)
+        await eventually(lambda: not r.app.writers)
         assert r.app.seen == []
 
 

@@ -22,9 +22,9 @@ from node.security.tls.expiry import summary_of
 from node.security.tls.join_tokens import parse_token
 from node.server.node import ServerNode, open_server
 from raftstate.state.commands import KVSet
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 from tests.support.trust.joining import QUICK
 
 

@@ -14,10 +14,9 @@ from node.security.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import KVSet
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster, make_config
 from tests.support.nodes.cluster_steps import pieces_of
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.clocks import set_day
 from tests.support.trust.joining import QUICK
 

@@ -17,9 +17,9 @@ from node.errors import Refused
 from node.processes.startup.host_services import HostServices
 from node.security.tls import certificates as pki
 from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 
 async def test_an_approaching_expiry_is_reported_everywhere_and_leaves_services_healthy(

@@ -21,8 +21,8 @@ from node.security.tls import certificates as pki
 from node.security.tls.contexts import ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, client_context, server_context
 from node.server.backend.peers import PeerConnections
 from proxy.net.hello import ALERT_BUSY
-from tests.support.api.rpc import RpcEnds, eventually, make_pki, rpc_ends
-from tests.support.promises import PATIENCE_S
+from tests.support.api.rpc import RpcEnds, make_pki, rpc_ends
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.both_loops import both_loops
 
 

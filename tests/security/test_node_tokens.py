@@ -16,10 +16,9 @@ from node.errors import PkiError
 from node.security.tls import certificates as pki
 from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
-from tests.support.api.rpc import eventually
 from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 SECRET = "0123456789abcdef0123456789abcdef"
 

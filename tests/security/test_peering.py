@@ -33,7 +33,8 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import DeletePeering, KVSet
 from raftstate.state.peer_queries import PEER_QUERIES
 from tests.support.nodes.federation import Datacenter
-from tests.support.nodes.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
+from tests.support.nodes.peering import clusters, establish, export, generate_token, peer, wait_for_state
+from tests.support.promises import eventually
 
 
 async def connect(cluster: Datacenter, peering: Peering) -> ClientConnection:
@@ -120,7 +121,7 @@ async def test_a_peer_reads_only_exports_and_writes_nothing(tmp_path: Path, monk
         with monkeypatch.context() as patch:
             patch.setattr("node.multicluster.links.heartbeat.INTERVAL_S", 0.02)
             patch.setattr(OwnCluster, "describe", flapping)
-            await wait_until(has_flapped, True)
+            await eventually(has_flapped, equals=True)
         assert 0 < len(versions) - 1 <= UPDATES_BURST
 
         # Deleting the peering closes the link, and a new one serves no queries.
@@ -139,7 +140,7 @@ async def test_a_peer_reads_only_exports_and_writes_nothing(tmp_path: Path, monk
             establishing, "time", type("Clock", (), {"time": staticmethod(lambda: time.time() + 3601)})
         )
         assert "has expired" in (await establish(us, "eu", token))[1]
-        await wait_until(partial(other.get, "/v1/catalog/services?peer=eu"), {"secret": []})
+        await eventually(partial(other.get, "/v1/catalog/services?peer=eu"), equals={"secret": []})
 
 
 def imported(value: Any, query: str = "health.service", index: int = 1) -> Any:

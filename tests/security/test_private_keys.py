@@ -23,10 +23,10 @@ from raftstate.model.rows.exposed_key import ExposedKey
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from tests.support.api.local_backend import LocalBackend
-from tests.support.api.rpc import eventually
 from tests.support.api.server_parts import unchanged
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.nodes.cluster import cluster
+from tests.support.promises import eventually
 from tests.support.trust.key_pairs import Pair
 
 INLINE = "inline-certificate"

@@ -16,8 +16,7 @@ from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import numeric_address
 from proxy.net.tls import TlsTransport
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import until
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.both_loops import all_loops
 from tests.support.trust.certs import TestCA
 from tests.support.trust.tls_peers import context
@@ -104,7 +103,7 @@ async def test_data_sent_with_the_handshake_or_the_close_is_read_completely() ->
     recorder, transport, running = await with_peer(peer)
     await transport.handshake()
     assert handshake_result(transport.get_extra_info("ssl_object")).identity.instance == "backend-1"
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     assert recorder.data == b"first" + sent
     assert recorder.told == ["made", "eof", "lost"]
     assert recorder.error is None
@@ -126,12 +125,12 @@ async def test_close_delivers_all_data_while_the_peer_is_still_sending() -> None
 
     recorder, transport, running = await with_peer(peer)
     await transport.handshake()
-    await until(lambda: recorder.data == b"go")
+    await eventually(lambda: recorder.data == b"go")
     transport.write(bytes(3 << 20))
     transport.close()
     transport.write(b"too late")
     assert await running == 3 << 20
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
 
 
 @all_loops
@@ -147,10 +146,10 @@ async def test_data_received_after_close_is_discarded() -> None:
 
     recorder, transport, running = await with_peer(peer)
     await transport.handshake()
-    await until(lambda: recorder.data == b"go")
+    await eventually(lambda: recorder.data == b"go")
     transport.close()
     await running
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     assert transport._incoming.pending < 1 << 20
 
 
@@ -173,13 +172,13 @@ async def test_data_received_after_the_peers_close_is_discarded() -> None:
 
     recorder, transport, running = await with_peer(peer, HalfOpen())
     await transport.handshake()
-    await until(lambda: "eof" in recorder.told)
+    await eventually(lambda: "eof" in recorder.told)
     transport.write(b"more")
     assert await running == b"more"
     assert recorder.data == b"bye"
     assert transport._incoming.pending < 1 << 20
     transport.abort()
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
 
 
 class HalfOpen(Recorder):
@@ -207,7 +206,7 @@ async def test_each_direction_closes_independently() -> None:
     transport.write_eof()
     transport.write_eof()
     assert await running == b"question" * 20_000
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     assert recorder.data == b"answer" * 20_000
     assert (recorder.told, recorder.error) == (["made", "eof", "lost"], None)
 
@@ -243,16 +242,16 @@ async def test_a_tls_close_is_a_half_close_but_a_bare_tcp_close_is_not() -> None
 
     recorder, transport, running = await with_peer(by_tls, HalfOpen())
     await transport.handshake()
-    await until(lambda: "eof" in recorder.told)
+    await eventually(lambda: "eof" in recorder.told)
     assert recorder.data == b"bye"
     assert not transport.is_closing()
     transport.write(b"more" * 50_000)
     transport.close()
     assert await running == b"more" * 50_000
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     recorder, transport, running = await with_peer(by_tcp, HalfOpen())
     await transport.handshake()
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     assert recorder.told == ["made", "eof", "lost"]
     await running
 
@@ -275,7 +274,7 @@ async def test_a_slow_peer_pauses_the_writer() -> None:
         transport.write(bytes(1 << 20))
         written += 1 << 20
         assert written < 1 << 30
-    await until(lambda: "resume" in recorder.told)
+    await eventually(lambda: "resume" in recorder.told)
     transport.close()
     assert await running == written + 1
 
@@ -307,7 +306,7 @@ async def test_tampered_bytes_close_the_connection() -> None:
 
     recorder, transport, running = await with_peer(peer)
     await transport.handshake()
-    await until(lambda: "lost" in recorder.told)
+    await eventually(lambda: "lost" in recorder.told)
     assert isinstance(recorder.error, ssl.SSLError)
     assert recorder.data == b""
     await running

@@ -15,8 +15,8 @@ import pytest
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN, frames
 from raftstate.model.rows.certificates import Leaf, Revocation
-from tests.support.promises import PATIENCE_S, promptly
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import PATIENCE_S, eventually, promptly
+from tests.support.sidecars.agentless import Member, Mesh
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.certs import TestCA
 from tests.support.trust.tls_peers import context
@@ -69,7 +69,7 @@ async def test_a_plaintext_client_is_disconnected_and_logged_once(
 ) -> None:
     _, server, app = await mesh.pair()
     assert await knock(server.ports.public_port, None) == b""
-    await until(lambda: sum(failures(server).values()) == 1)
+    await eventually(lambda: sum(failures(server).values()) == 1)
     assert failures(server) == {"plain-text": 1}
     assert len(closed_lines(caplog)) == 1
     assert app.connections == 0
@@ -81,7 +81,7 @@ async def test_a_port_probe_is_counted_without_flooding_the_log(mesh: Mesh, capl
     _, server, _ = await mesh.pair()
     _, writer = await asyncio.open_connection("127.0.0.1", server.ports.public_port)
     writer.close()
-    await until(lambda: failures(server) == {"closed": 1})
+    await eventually(lambda: failures(server) == {"closed": 1})
     assert closed_lines(caplog) == []
 
 
@@ -91,7 +91,7 @@ async def test_a_client_that_sends_garbage_is_disconnected_and_logged_once(
 ) -> None:
     _, server, _ = await mesh.pair()
     assert await knock(server.ports.public_port, None, b"\x00\xff" * 200) == b""
-    await until(lambda: sum(failures(server).values()) == 1)
+    await eventually(lambda: sum(failures(server).values()) == 1)
     assert len(closed_lines(caplog)) == 1
 
 
@@ -136,7 +136,7 @@ async def test_bad_client_is_closed(
     leaf: Leaf | None = make(mesh.ca)
     tls = context(leaf, mesh.ca.root_pem, alpn=alpn)
     assert await knock(server.ports.public_port, tls) == b""
-    await until(lambda: sum(failures(server).values()) == 1)
+    await eventually(lambda: sum(failures(server).values()) == 1)
     assert failures(server) == {cause: 1}
     assert len(closed_lines(caplog)) == 1
     assert app.connections == 0
@@ -149,7 +149,7 @@ async def test_revoked_client_is_closed_in_the_handshake(mesh: Mesh) -> None:
     await server.revoke(Revocation("serial", leaf.serial_number))
     tls = context(leaf, mesh.ca.root_pem)
     assert await knock(server.ports.public_port, tls) == b""
-    await until(lambda: failures_of_pairs(server) == {("web", "backend", "revoked"): 1})
+    await eventually(lambda: failures_of_pairs(server) == {("web", "backend", "revoked"): 1})
     assert app.connections == 0
 
 
@@ -161,7 +161,7 @@ async def test_arbitrary_certificate_names_cannot_exhaust_memory(mesh: Mesh, mon
     await server.revoke(*(Revocation("service", name) for name in set(names)))
     for name in names:
         assert await knock(server.ports.public_port, context(mesh.ca.leaf(name, "x"), mesh.ca.root_pem)) == b""
-    await until(lambda: sum(failures_of_pairs(server).values()) == 5)
+    await eventually(lambda: sum(failures_of_pairs(server).values()) == 5)
     assert failures_of_pairs(server) == {
         ("one", "backend", "revoked"): 2,
         ("two", "backend", "revoked"): 1,
@@ -174,7 +174,7 @@ async def test_a_peer_without_a_trusted_certificate_is_counted_anonymously(mesh:
     _, server, _ = await mesh.pair()
     stranger = TestCA("evil").leaf("web", "web-1")
     assert await knock(server.ports.public_port, context(stranger, mesh.ca.root_pem)) == b""
-    await until(lambda: bool(failures_of_pairs(server)))
+    await eventually(lambda: bool(failures_of_pairs(server)))
     assert failures_of_pairs(server) == {("", "backend", "untrusted-certificate"): 1}
 
 
@@ -202,7 +202,7 @@ async def test_tls_1_2_is_refused(mesh: Mesh) -> None:
     tls = context(mesh.ca.leaf("web", "web-1"), mesh.ca.root_pem)
     tls.maximum_version = ssl.TLSVersion.TLSv1_2
     assert await knock(server.ports.public_port, tls) == b""
-    await until(lambda: failures(server) == {"tls-version": 1})
+    await eventually(lambda: failures(server) == {"tls-version": 1})
 
 
 @with_mesh
@@ -221,7 +221,7 @@ async def test_a_third_party_client_reaches_the_app_until_its_intention_is_remov
     writer.close()
     with contextlib.suppress(OSError):
         await writer.wait_closed()
-    await until(lambda: not server.sidecar._inbound.live.all)
+    await eventually(lambda: not server.sidecar._inbound.live.all)
 
 
 @with_mesh

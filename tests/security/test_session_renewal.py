@@ -11,7 +11,8 @@ from proxy.identity.renewal import Prover
 from proxy.mux import ALPN_DIALED, ALPN_RENEWAL, frames
 from proxy.mux.core import PROOF_BYTES_MAX, MuxCore
 from raftstate.model.rows.certificates import Revocation
-from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.certs import TestCA
 
@@ -31,7 +32,7 @@ async def test_a_connection_survives_the_retirement_of_two_roots(mesh: Mesh) -> 
             assert await reader.readline() == b"again\n"
         old = new
     await server.revoke(Revocation(kind="instance", value="web-1"))
-    await until(lambda: session.closed)
+    await eventually(lambda: session.closed)
     await hang_up(writer)
 
 
@@ -44,7 +45,7 @@ async def test_retirement_immediately_cuts_a_peer_that_renews_under_it(mesh: Mes
     honest, forger, session = (client, server, outbound) if honest_side == "client" else (server, client, inbound)
     leaked, new = mesh.ca, TestCA("new")
     await forger.push(roots=(new.root_pem, leaked.root_pem), leaf=leaked.leaf(forger.service, forger.instance))
-    await until(lambda: session.core.peer_proof)
+    await eventually(lambda: session.core.peer_proof)
     assert not session.closed
     await honest.push(roots=(new.root_pem,), leaf=new.leaf(honest.service, honest.instance))
     assert session.closed

@@ -14,12 +14,10 @@ from node.backend.rpc.join import join
 from node.errors import PkiError, Refused
 from node.security.tls.certificates import create_cluster_key, create_node_ca
 from node.security.tls.join_tokens import create_token, parse_token
-from node.waiting import wait_until
 from raftstate.state.levels import level_of
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import federation
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, agent
 
 
@@ -62,5 +60,5 @@ def test_a_server_keeps_the_keys_that_it_was_given(tmp_path: Path) -> None:
     flags = ("-server", "-bootstrap", "-node=first", f"-http-port={http}", f"-server-port={rpc}",
              f"-serf-lan-port={join_port}", f"-encrypt={KEYS[0]}")  # fmt: skip
     with agent(tmp_path / "first", *flags):
-        assert wait_until(lambda: accepts_writes(Api(f"127.0.0.1:{http}", wait_s=1.0)), 2 * PATIENCE_S)
+        wait_until(lambda: accepts_writes(Api(f"127.0.0.1:{http}", wait_s=1.0)), 2 * PATIENCE_S)
     assert [path.name for path, content in given.items() if path.read_bytes() != content] == []

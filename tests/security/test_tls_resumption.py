@@ -17,7 +17,8 @@ import pytest
 
 from proxy.identity.resumption import TICKETLESS_CONNECTIONS_MAX
 from raftstate.model.rows.certificates import Leaf, Revocation
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.certs import TestCA
 from tests.support.trust.resuming import Called, Server, call
@@ -50,7 +51,7 @@ async def _intention(member: Member, peer: Leaf, ca: TestCA) -> None:
 
 async def _expiry(member: Member, peer: Leaf, ca: TestCA) -> None:
     end = datetime.datetime.fromisoformat(peer.valid_before).timestamp()
-    await until(lambda: time.time() > end + 0.01)
+    await eventually(lambda: time.time() > end + 0.01)
 
 
 WITHDRAWALS: dict[str, Withdraw] = {
@@ -188,7 +189,7 @@ async def towards(mesh: Mesh, kind: str = "") -> tuple[Member, Server, Leaf]:
     await client.route("backend", msgspec.structs.replace(server.endpoint, port=foreign.port))
     for _ in range(3):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._non_mux)
+        await eventually(lambda: not client.sidecar.context.pool._non_mux)
     # The first dial offered mux, the second is the first of its kind.
     assert foreign.resumed == [False, False, True]
     assert handshakes(client, "outbound") == {"no": 2, "yes": 1}
@@ -201,7 +202,7 @@ async def test_calls_to_a_third_party_peer_resume_its_sessions(mesh: Mesh) -> No
     client, foreign, _ = await towards(mesh)
     for _ in range(5):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._non_mux)
+        await eventually(lambda: not client.sidecar.context.pool._non_mux)
     assert foreign.resumed[3:] == [True] * 5
 
 
@@ -247,7 +248,7 @@ async def test_a_reregistered_instance_is_treated_as_new(mesh: Mesh) -> None:
     await client.route("backend", *upstream.endpoints)
     for _ in range(2):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._non_mux)
+        await eventually(lambda: not client.sidecar.context.pool._non_mux)
     assert foreign.resumed[3:] == [False, False]
 
 
@@ -284,11 +285,11 @@ async def test_a_peer_that_fails_on_an_offered_session_is_called_without_one(mes
     for _ in range(TICKETLESS_CONNECTIONS_MAX):
         foreign.meanwhile = fail
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._non_mux)
+        await eventually(lambda: not client.sidecar.context.pool._non_mux)
     assert failed == TICKETLESS_CONNECTIONS_MAX
     assert not any(foreign.resumed[3:])
     (instance,) = client.sidecar.upstreams.by_name["backend"].cluster.balancer.instances.values()
     assert (instance.ejections, instance.failures) == (0, 0)
     assert await client.ask() == b"hi\n"
-    await until(lambda: not client.sidecar.context.pool._non_mux)
+    await eventually(lambda: not client.sidecar.context.pool._non_mux)
     assert len(client.sidecar.context.pool._session_cache) == 0

@@ -50,7 +50,7 @@ class _Wait:
         now = self._clock()
         if now - self._began_at >= self._timeout_s:
             raise self.failure()
-        pause_s = min(max(0.002, (now - self._began_at) / 50, 2 * (now - self._polled_at)), 0.2)
+        pause_s = min(max(0.002, (now - self._began_at) / 100, 2 * (now - self._polled_at)), 0.5)
         self._polled_at = now + pause_s
         return pause_s
 
@@ -92,14 +92,14 @@ async def eventually(
     explain: Callable[[], object] = str,
     ignoring: tuple[type[Exception], ...] = (),
 ) -> Any:
-    """Like `wait_until`, while the event loop runs. The condition may return a coroutine."""
+    """Like `wait_until`, while the event loop runs. The condition may return an awaitable."""
     wait = _Wait(asyncio.get_running_loop().time, timeout_s, equals, what, explain)
     try:
         async with asyncio.timeout(timeout_s) as deadline:
             while True:
                 try:
                     result = condition()
-                    if wait.accepts(await result if inspect.iscoroutine(result) else result):
+                    if wait.accepts(await result if inspect.isawaitable(result) else result):
                         return wait.last
                 except ignoring as error:
                     wait.last = error

@@ -10,8 +10,8 @@ from playwright.async_api import Browser, Page, Route, expect
 
 from node.observability.audit_log.actors import KEY
 from tests.support.api.http_api import Node
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import federation
+from tests.support.promises import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 MARKUP = "alice <img src=x>"

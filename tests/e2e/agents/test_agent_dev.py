@@ -13,9 +13,8 @@ import pytest
 
 from cli.api.client import Api
 from cli.errors import UserFacingError
-from node.waiting import wait_until
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +39,7 @@ def test_dev_agent_serves_the_api_and_its_services_and_cleans_up(tmp_path: Path)
                 return False
 
         try:
-            assert wait_until(registered, 2 * PATIENCE_S)
+            wait_until(registered, 2 * PATIENCE_S)
             directory = Path(next(iter(_own_directories(agent.pid))))
             assert directory.is_dir()
 

@@ -8,9 +8,8 @@ import pytest
 
 from cli.api.client import Api
 from cli.commands.demo.stage import app, is_listening
-from node.waiting import wait_until
 from tests.support.nodes.processes import Mesh, a_free_port, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -26,13 +25,13 @@ def test_a_call_to_an_instance_deregistered_during_an_outage_closes_despite_a_ne
 
     redirect = {"Kind": "service-resolver", "Name": "leaver", "Redirect": {"Service": "elsewhere"}}
     with running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)})):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         for instance in ("leaver-1", "leaver-2"):
             lictor.stand("leaver", instance, port=port, host=1)
         lictor.stand("stayer", "stayer-1", upstreams="backend=leaver")
         lictor.lictor("intentions", "create", "stayer", "leaver", "-replace", host=0)
         address = lictor.upstream("stayer-1")
-        assert wait_until(lambda: lictor.call(address).returncode == 0, PATIENCE_S)
+        wait_until(lambda: lictor.call(address).returncode == 0)
         holding = [lictor.client("hold", address) for _ in range(6)]
         for each in holding:
             each.wait_line("holding", PATIENCE_S)
@@ -47,9 +46,9 @@ def test_a_call_to_an_instance_deregistered_during_an_outage_closes_despite_a_ne
         def ended() -> int:
             return sum(any(line.startswith("ended") for line in each.lines) for each in holding)
 
-        assert wait_until(lambda: ended() == 3, PATIENCE_S), "those to the instance that went"
+        wait_until(lambda: ended() == 3, explain=lambda: "those to the instance that went")
         deregister("leaver-2")
-        assert wait_until(lambda: ended() == 6, PATIENCE_S), "they lived on until then"
+        wait_until(lambda: ended() == 6, explain=lambda: "they lived on until then")
         server.write("DELETE", "/v1/config/service-resolver/leaver")
         lictor.lictor("services", "deregister", "-id", "stayer-1", host=0)
         for each in holding:

@@ -26,13 +26,12 @@ from node.backend.state_reads.views import canonical
 from node.config.file import parse_config
 from node.processes.sidecar.startup import RetryingApi
 from node.security.tls import certificates as pki
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.gateways.ingress import certificate_for
 from tests.support.nodes.processes import ROOT, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -121,7 +120,7 @@ class Host:
     def kill(self, *names: str) -> None:
         """Kill processes. The agent's next start needs its cache, so that must be on disk first."""
         if "agent" in names:
-            assert wait_until(lambda: not self.uncached(), PATIENCE_S), self.uncached()
+            wait_until(lambda: not self.uncached(), explain=self.uncached)
         for name in names:
             os.killpg(self.processes[name].pid, signal.SIGKILL)
             self.processes.pop(name).wait()
@@ -129,13 +128,13 @@ class Host:
     def cut_power(self) -> None:
         """Kill everything; the agent first, so that it reports nothing."""
         self.kill(*sorted(self.processes, key=lambda name: name != "agent"))
-        assert wait_until(lambda: not self.working(), PATIENCE_S)
+        wait_until(lambda: not self.working())
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()
 
     def logs(self, name: str, text: str) -> None:
-        assert wait_until(lambda: text in self.log(name), PATIENCE_S), self.log(name)
+        wait_until(lambda: text in self.log(name), explain=lambda: self.log(name))
 
     def working(self) -> set[str]:
         """Return the calls that succeed."""
@@ -155,7 +154,7 @@ class Host:
         """Wait until exactly these calls succeed; by default all."""
         wanted = set(calls or ("edge-api", "web-api", "web-ext", "shop-api"))
         logs = lambda: "\n".join(f"== {name}\n{self.log(name)[-1500:]}" for name in self.processes)  # noqa: E731
-        assert wait_until(lambda: self.working() == wanted, PATIENCE_S), f"{self.working()}\n{logs()}"
+        wait_until(lambda: self.working() == wanted, explain=lambda: f"{self.working()}\n{logs()}")
 
     def cached(self, folder: str, kind: type[T]) -> list[T]:
         """Return the content of a folder in the agent's cache."""
@@ -217,15 +216,15 @@ def test_a_rejected_token_is_reported_and_blocks_inbound_calls_until_a_reload(ho
     for name, accessor in accessors.items():
         host.api.write("DELETE", f"/v1/acl/token/{accessor}")
         host.logs(name, f"its ACL token (accessor ID {accessor}) was deleted")
-    assert wait_until(lambda: not host.working(), PATIENCE_S)
-    assert wait_until(lambda: all(one in host.troubles() for one in accessors.values()), PATIENCE_S), host.troubles()
+    wait_until(lambda: not host.working())
+    wait_until(lambda: all(one in host.troubles() for one in accessors.values()), explain=host.troubles)
     assert accessors["api"] in host.api.get("/v1/mesh/why", {"source": "web", "destination": "api"}).text
     for name in accessors:
         assert host.tokens[name]["SecretID"] not in host.log(name) + host.log("agent") + host.troubles()
         host.new_token(name)
         host.processes[name].send_signal(signal.SIGUSR2)
     host.serves()
-    assert wait_until(lambda: "ACL token" not in host.troubles(), PATIENCE_S), host.troubles()
+    wait_until(lambda: "ACL token" not in host.troubles(), explain=host.troubles)
 
 
 def test_tokens_deleted_while_the_agent_was_down(host: Host) -> None:
@@ -240,8 +239,8 @@ def test_tokens_deleted_while_the_agent_was_down(host: Host) -> None:
     host.start("agent")
     host.serves("edge-api", "web-api", "shop-api")
     host.logs("shop", host.tokens["shop"]["AccessorID"])
-    assert wait_until(lambda: not has_mesh_port(), PATIENCE_S)
-    assert wait_until(lambda: host.tokens["egress"]["AccessorID"] in host.troubles(), PATIENCE_S)
+    wait_until(lambda: not has_mesh_port())
+    wait_until(lambda: host.tokens["egress"]["AccessorID"] in host.troubles())
     for name in ("shop", "egress"):
         host.new_token(name)
         host.kill(name)
@@ -270,10 +269,10 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
         "DELETE", "/v1/connect/intentions/exact", None, pair
     )
     host.serves("edge-api", "web-ext", "shop-api")
-    assert wait_until(lambda: not host.has_cached_intention(**pair), PATIENCE_S)
+    wait_until(lambda: not host.has_cached_intention(**pair))
     host.api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
     # Proxies get it before the disk does, and the next test cuts the power.
-    assert wait_until(lambda: host.has_cached_intention(**pair), PATIENCE_S)
+    wait_until(lambda: host.has_cached_intention(**pair))
 
 
 def test_an_incomplete_cache_affects_only_the_calls_that_need_the_missing_data(host: Host) -> None:

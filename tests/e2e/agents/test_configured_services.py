@@ -12,8 +12,8 @@ import pytest_asyncio
 
 from node.processes.startup.configured import ConfiguredAgent, read_registered
 from tests.support.consul.agent_files import agent_of
-from tests.support.datacenters.replication import until
 from tests.support.nodes.federation import Datacenter, federation
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ async def wait_for(cluster: Datacenter, *, registered: bool, reported: bool) -> 
         instances = await cluster.get("/v1/catalog/service/web")
         return (bool(instances), "service web" in problems) == (registered, reported)
 
-    await until(has_state)
+    await eventually(has_state)
 
 
 async def test_a_denied_service_is_reported_and_registered_once_the_agent_has_a_token(cluster: Datacenter) -> None:
@@ -80,7 +80,7 @@ async def test_a_retry_does_not_take_an_id_that_is_in_use(cluster: Datacenter, i
         is_reported = "is in use" in str((await cluster.get("/v1/mesh/status"))["Troubles"])
         return is_reported or bool(await cluster.get("/v1/catalog/service/web"))
 
-    await until(was_retried)
+    await eventually(was_retried)
     assert await cluster.get("/v1/catalog/service/web") == []
     assert (await cluster.get("/v1/agent/checks", node="client-1"))[check_id]["ServiceID"] == id
     await cluster.put(f"/v1/agent/service/deregister/{id}", node="client-1")

@@ -12,10 +12,9 @@ import pytest
 import requests
 from dnslib import DNSRecord
 
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +64,7 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
     with ExitStack() as stack:
         for name in ("one", "two"):
             register(lictor, name, stack.enter_context(serving(ThreadingHTTPServer(("127.0.0.1", 0), Orders), name)))
-        assert wait_until(are_checked, PATIENCE_S), checks()
+        wait_until(are_checked, explain=checks)
         checker = checks()[0]["CheckedBy"]
         clients.remove(checker)
         host = int(clients[0] == "client-2")
@@ -86,13 +85,13 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
             except requests.ConnectionError:
                 return set()
 
-        assert wait_until(lambda: called() == {"one", "two"} and answers() == 2, PATIENCE_S), called()
+        wait_until(lambda: called() == {"one", "two"} and answers() == 2, explain=called)
         since = Since()
         ILL.add(b"two")
-        assert wait_until(lambda: answers() == 1 and called() == {"one"}, PATIENCE_S), checks()
+        wait_until(lambda: answers() == 1 and called() == {"one"}, explain=checks)
         since.took(2.0, "the interval of a second, and the way to DNS and callers")
 
         lictor.cluster("kill", checker)
         ILL.clear()
-        assert wait_until(lambda: answers() == 2 and called() == {"one", "two"}, PATIENCE_S), checks()
-        assert wait_until(are_checked, PATIENCE_S), checks()
+        wait_until(lambda: answers() == 2 and called() == {"one", "two"}, explain=checks)
+        wait_until(are_checked, explain=checks)

@@ -11,10 +11,9 @@ import aiohttp
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from tests.support.api.http_api import SigningBackend, TestCa, serving
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster_steps import config_of
 from tests.support.nodes.in_process import whole_node
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 
 async def test_a_disconnected_agent_reports_stale_cached_responses(tmp_path: Path) -> None:

@@ -23,8 +23,8 @@ from node.server.node import ServerNode
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
 from tests.support.api.http_api import options
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, make_config
+from tests.support.promises import eventually
 
 
 def renamed(config: ClusterConfig, old: str, new: str) -> ClusterConfig:

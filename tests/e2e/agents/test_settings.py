@@ -13,11 +13,10 @@ from typing import Any
 import pytest
 
 from node.processes.sidecar.startup import RetryingApi
-from node.waiting import wait_until
 from tests.support.nodes.released import V0_6, command, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -57,7 +56,7 @@ def agent(server: SetUpHost, host: SetUpHost, tree: Path, arguments: Sequence[st
     file = host.home / "log"
     with file.open("w") as log, subprocess.Popen(program, stderr=log, env=variables) as process:
         try:
-            assert wait_until(lambda: "ready: " in file.read_text(), 2 * PATIENCE_S), file.read_text()
+            wait_until(lambda: "ready: " in file.read_text(), 2 * PATIENCE_S, explain=file.read_text)
             yield RetryingApi(address, token=server.token("management"), retry_for_s=PATIENCE_S)
         finally:
             process.terminate()
@@ -83,7 +82,7 @@ def test_a_joined_host_takes_further_files_and_follows_its_server(server: SetUpH
         file.write_text(f'{written}include = ["{tmp_path}/added.json"]\n')
         api.put("/v1/agent/reload")
         assert "web" in api.get("/v1/agent/services").json()
-        assert wait_until((tmp_path / "watched").exists, PATIENCE_S)
+        wait_until((tmp_path / "watched").exists)
         file.write_text(written)
         api.put("/v1/agent/reload")
         assert api.get("/v1/agent/services").json() == {}
@@ -91,12 +90,12 @@ def test_a_joined_host_takes_further_files_and_follows_its_server(server: SetUpH
         server.shell(
             """sed -i '/^.cluster/a default_intention_policy = "allow"' lictor/cluster.toml; lictor reload"""
         )
-        assert wait_until(lambda: effective(api)[POLICY] == "allow", PATIENCE_S)
+        wait_until(lambda: effective(api)[POLICY] == "allow")
         access = ("-http-addr", api.address, "-token-file", f"{server.directory}/tokens/management")
         listing = subprocess.check_output([*server.program, "settings", "list", *access], text=True)
         assert "allow cluster, from the configuration of server" in " ".join(listing.split())
         server.shell("sed -i /default_intention_policy/d lictor/cluster.toml; lictor reload")
-        assert wait_until(lambda: effective(api)[POLICY] == "deny", PATIENCE_S)
+        wait_until(lambda: effective(api)[POLICY] == "deny")
     assert file.read_text() == written
     assert all("@message" in json.loads(line) for line in (host.home / "log").read_text().splitlines())
 
@@ -110,7 +109,7 @@ def test_a_sidecar_and_its_workers_log_json(server: SetUpHost) -> None:
     file = server.home / "sidecar.log"
     with file.open("w") as log, subprocess.Popen(program, stdout=log, stderr=log) as process:
         try:
-            assert wait_until(lambda: "is ready" in file.read_text(), 2 * PATIENCE_S), file.read_text()
+            wait_until(lambda: "is ready" in file.read_text(), 2 * PATIENCE_S, explain=file.read_text)
         finally:
             process.terminate()
     assert all("@message" in json.loads(line) for line in file.read_text().splitlines())

@@ -12,12 +12,11 @@ from contextlib import closing, contextmanager
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import ENVOY, LICTOR, allow, stand, upstream
 from tests.support.gateways.ingress import Mirror
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.provider import Signer
 
 pytestmark = pytest.mark.slow
@@ -67,7 +66,7 @@ def shop_behind_gateway(mesh: Mesh, kind: str) -> Iterator[tuple[str, str]]:
         stand(mesh, kind, "shop", app)
         stand(mesh, LICTOR, "web", 0, "-upstreams", "shop")
         addresses = f"127.0.0.1:{port}", upstream(mesh, "web-1", "shop")
-        assert wait_until(lambda: all(get(one, "/", {})[0] == 200 for one in addresses), PATIENCE_S)
+        wait_until(lambda: all(get(one, "/", {})[0] == 200 for one in addresses))
         yield addresses
 
 
@@ -82,8 +81,8 @@ def test_only_a_gateway_can_set_the_user_and_client_headers(stage: Mesh, kind: s
 
         sources = [{"Name": "edge", "Action": "allow"}, {"Name": "web", "Action": "allow", "JWT": LOGIN}]
         stage.api().put("/v1/config", {"Kind": "service-intentions", "Name": "shop", "Sources": sources})
-        assert wait_until(lambda: get(mesh, "/", {})[0] in (401, 403), PATIENCE_S)
-        assert wait_until(lambda: users(ingress, "/account", logged_in) == ["jo"], PATIENCE_S)
+        wait_until(lambda: get(mesh, "/", {})[0] in (401, 403))
+        wait_until(lambda: users(ingress, "/account", logged_in) == ["jo"])
         if kind == LICTOR:  # Envoys have no rate limits
             assert users(mesh, "/", logged_in) == ["jo"]
             check_rate_limit_buckets(stage, ingress, mesh, logged_in)
@@ -95,7 +94,7 @@ def check_rate_limit_buckets(stage: Mesh, ingress: str, mesh: str, headers: dict
 
     limit = {"RequestsPerSecond": 0.001, "RequestsMaxBurst": 1, "Per": "client"}
     stage.api().put("/v1/config", {"Kind": "request-limits", "Name": "shop", "Limits": [limit]})
-    assert wait_until(lambda: status(mesh, "192.0.2.1") == 429, PATIENCE_S)
+    wait_until(lambda: status(mesh, "192.0.2.1") == 429)
     assert status(mesh, "192.0.2.2") == 429
     clients = ("2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:2::1")
     assert [status(ingress, one) for one in clients] == [200, 429, 200]
@@ -108,8 +107,8 @@ def test_a_denied_header_cannot_reach_the_app_when_spelled_with_dots(stage: Mesh
     sources = [{"Name": "web", "Permissions": [denied, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}]
     with shop_behind_gateway(stage, kind) as (_, mesh):
         stage.api().put("/v1/config", {"Kind": "service-intentions", "Name": "shop", "Sources": sources})
-        assert wait_until(lambda: get(mesh, "/", {"X-Debug": "1"})[0] == 403, PATIENCE_S)
-        assert wait_until(lambda: "x.other" in get(mesh, "/", {"X.Other": "1"})[1], PATIENCE_S)
+        wait_until(lambda: get(mesh, "/", {"X-Debug": "1"})[0] == 403)
+        wait_until(lambda: "x.other" in get(mesh, "/", {"X.Other": "1"})[1])
         status, received = get(mesh, "/", {"X.Debug": "1"})
         assert status in (200, 403)
         assert "x.debug" not in received

@@ -20,11 +20,11 @@ import pytest
 from envoy.service.auth.v3 import external_auth_pb2 as auth
 
 from cli.terminal.input.hcl_entry import hcl_to_dict
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, need_envoy, stand, upstream
 from tests.support.nodes.processes import Mesh, cleaned
 from tests.support.ports import free_ports
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -171,7 +171,7 @@ class Site(NamedTuple):
         }
         servers = {"http": http_service, "grpc": {"Target": target, "InitialMetadata": tag}}
         self.configure(kind, {f"{protocol}_service": servers[protocol], "StatusOnError": 424})
-        assert wait_until(lambda: self.call(kind, "GET", "/").headers.get("x-tag") == tag[0]["Value"], TIMEOUT_S)
+        wait_until(lambda: self.call(kind, "GET", "/").headers.get("x-tag") == tag[0]["Value"], TIMEOUT_S)
 
     def why(self, kind: str) -> dict[str, Any]:
         return self.mesh.api().get("/v1/mesh/why", {"source": "shop", "destination": kind}).json()
@@ -249,11 +249,11 @@ def test_a_grpc_server_chooses_how_headers_combine(site: Site, kind: str) -> Non
 @pytest.mark.parametrize("kind", KINDS)
 def test_why_names_a_missing_server(site: Site, kind: str) -> None:
     site.configure(kind, {"GrpcService": {"Target": {"Service": {"Name": "nobody"}}}, "StatusOnError": 412})
-    assert wait_until(lambda: site.call(kind, "GET", "/").status == 412, TIMEOUT_S)
+    wait_until(lambda: site.call(kind, "GET", "/").status == 412, TIMEOUT_S)
     named = f"external authorization by nobody (EnvoyExtensions in service-defaults {kind}) is failing"
-    assert wait_until(lambda: named in site.why(kind)["Text"], TIMEOUT_S), site.why(kind)
+    wait_until(lambda: named in site.why(kind)["Text"], TIMEOUT_S, explain=lambda: site.why(kind))
     site.configure(kind, None)
-    assert wait_until(lambda: site.call(kind, "DELETE", "/").status == 200, TIMEOUT_S)
+    wait_until(lambda: site.call(kind, "DELETE", "/").status == 200, TIMEOUT_S)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -266,7 +266,7 @@ def test_why_names_a_local_server_that_is_down(site: Site, kind: str) -> None:
         answer = site.why(kind)
         return statuses == {403} and answer["Status"] != 0 and f"authorization by {address}" in answer["Text"]
 
-    assert wait_until(is_named, 3 * TIMEOUT_S), site.why(kind)
+    wait_until(is_named, 3 * TIMEOUT_S, explain=lambda: site.why(kind))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -284,7 +284,7 @@ def test_a_plaintext_caller_is_authorized_without_an_identity(site: Site, kind: 
     (site.mesh.directory / name).mkdir()
     site.mesh.sidecar(name, 0, ["envoy" if kind == ENVOY else "proxy", "-sidecar-for", name], {})
     address = f"127.0.0.1:{public}"
-    assert wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
+    wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
     assert fetch(address, "DELETE", "/").status == 403
     forged = {"x-caller-spiffe-id": "spiffe://a/svc/root"}
     assert json.loads(fetch(address, "GET", "/", forged).body)["users"] == ["GET by"]
@@ -307,12 +307,12 @@ def asking_opa(site: Site, kind: str, policy: str, command: str) -> Iterator[Non
     _, *arguments = command.replace(config["HttpService"]["Target"]["URI"], address).split()
     config["HttpService"]["Target"] = {"URI": address, "Timeout": PATIENT}
     site.configure(kind, config)
-    assert wait_until(lambda: site.call(kind, "GET", "/").status == 403, TIMEOUT_S)
+    wait_until(lambda: site.call(kind, "GET", "/").status == 403, TIMEOUT_S)
     (site.mesh.directory / "policy.rego").write_text(policy)
     quiet = "--skip-version-check", "--log-level=error"
     with subprocess.Popen([program, *arguments, *quiet], cwd=site.mesh.directory) as opa:
         try:
-            assert wait_until(lambda: site.call(kind, "GET", "/").status != 403, TIMEOUT_S)
+            wait_until(lambda: site.call(kind, "GET", "/").status != 403, TIMEOUT_S)
             yield
         finally:
             opa.kill()

@@ -11,8 +11,8 @@ import msgspec
 from proxy.identity.contexts import build_material
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, Seen
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -66,7 +66,7 @@ async def test_each_request_is_authorized_separately(mesh: Mesh) -> None:
         'lictor_http_request_seconds_bucket{direction="inbound",source="web",destination="backend",le="+Inf"} 5'
         in metrics
     )
-    await until(lambda: server.sidecar.live_calls() == 0)
+    await eventually(lambda: server.sidecar.live_calls() == 0)
 
 
 @with_mesh
@@ -99,7 +99,7 @@ async def test_in_flight_requests_are_aborted_when_their_permission_is_removed(m
     client, server = await pair(mesh, app)
     reader, writer = await client.dial()
     writer.write(b"GET /api/slow HTTP/1.1\r\nHost: a\r\n\r\n")
-    await until(lambda: bool(app.seen))
+    await eventually(lambda: bool(app.seen))
     await server.push(intentions=())
     async with promptly():
         try:
@@ -108,7 +108,7 @@ async def test_in_flight_requests_are_aborted_when_their_permission_is_removed(m
             pass
         await gone.wait()
     await hang_up(writer)
-    await until(lambda: server.sidecar.live_calls() == 0)
+    await eventually(lambda: server.sidecar.live_calls() == 0)
 
 
 @with_mesh
@@ -156,4 +156,4 @@ async def test_a_third_party_peer_is_also_authorized_per_request(mesh: Mesh) -> 
         assert (await reader.read()).endswith(b"\r\n\r\nok")
     await hang_up(writer)
     assert [seen.target for seen in app.seen] == ["/api", "/api/2", "/api/3"]
-    await until(lambda: server.sidecar.live_calls() == 0)
+    await eventually(lambda: server.sidecar.live_calls() == 0)

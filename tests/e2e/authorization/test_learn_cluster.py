@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving, serving_http
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -94,8 +93,8 @@ def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
         lines = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Lines)
         lictor.stand("db", "db-1", port=stack.enter_context(serving(lines)))
         callers = {name: Caller(lictor, name) for name in ("web", "cart")}
-        assert wait_until(lambda: modes() == {"audit"}, PATIENCE_S), "all sidecars let calls through"
-        assert wait_until(lambda: "audit mode" in lictor.lictor("health", host=0, quiet=True).stdout, PATIENCE_S)
+        wait_until(lambda: modes() == {"audit"}, explain=lambda: "all sidecars let calls through")
+        wait_until(lambda: "audit mode" in lictor.lictor("health", host=0, quiet=True).stdout)
 
         live = stack.enter_context(callers["web"].dial())
         assert echoes(live)
@@ -106,7 +105,7 @@ def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
             return {(pair["Source"], pair["Destination"]): pair for pair in found}
 
         wanted = {("web", "api"): 2, ("cart", "api"): 2, ("web", "db"): 1}
-        assert wait_until(lambda: {key: pair["Audited"] for key, pair in pairs().items()} == wanted, PATIENCE_S)
+        wait_until(lambda: {key: pair["Audited"] for key, pair in pairs().items()} == wanted)
 
         file = lictor.directory / "learnt.hcl"
         file.write_text(typed("learn", "-format", "hcl").stdout)
@@ -119,12 +118,12 @@ def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
         assert "No observed call" in typed("simulate", str(file)).stdout
 
         api.write("DELETE", "/v1/config/proxy-defaults/global")
-        assert wait_until(lambda: modes() == {"enforce"}, PATIENCE_S)
+        wait_until(lambda: modes() == {"enforce"})
         assert echoes(live), "a live call that was seen goes on"
         assert [callers[name].status(method, path) for name, method, path in SEEN] == [200] * len(SEEN)
         assert callers["web"].reaches_db()
         assert [callers[name].status(method, path) for name, method, path in UNSEEN] == [403] * len(UNSEEN)
         assert not callers["cart"].reaches_db()
-        assert wait_until(lambda: ("cart", "db") in pairs(), PATIENCE_S)
+        wait_until(lambda: ("cart", "db") in pairs())
         (effect,) = json.loads(typed("simulate", "-default", "allow", "-json").stdout)
         assert (effect["Source"], effect["Destination"], effect["Effect"]) == ("cart", "db", "allowed")

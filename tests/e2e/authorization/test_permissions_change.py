@@ -12,8 +12,8 @@ import pytest
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, Seen
 from tests.support.http.raw_grpc import setting
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -100,7 +100,7 @@ async def test_each_in_flight_http1_request_is_reauthorized(mesh: Mesh) -> None:
     idle[1].write(b"GET /other HTTP/1.1\r\nHost: backend\r\n\r\n")
     async with asyncio.timeout(10):
         assert b" 403 " in await idle[0].readuntil(b"\n")
-    await until(lambda: len(app.seen) == 6)
+    await eventually(lambda: len(app.seen) == 6)
 
     await server.push(intentions=(paths("/kept", "/silent-kept", "/ws"),))
 
@@ -108,7 +108,7 @@ async def test_each_in_flight_http1_request_is_reauthorized(mesh: Mesh) -> None:
     assert b">" not in await ends(ws_dropped[0])
     async with promptly():
         assert (await silent_dropped[0].readline()) == b"HTTP/1.1 403 Forbidden\r\n", "nothing was answered yet"
-        await until(lambda: app.gone == {"/dropped", "/ws-dropped", "/silent-dropped"})
+        await eventually(lambda: app.gone == {"/dropped", "/ws-dropped", "/silent-dropped"})
     for target in ("/kept", "/ws", "/silent-kept"):
         app.go_on[target].set()
     async with asyncio.timeout(10):
@@ -120,7 +120,7 @@ async def test_each_in_flight_http1_request_is_reauthorized(mesh: Mesh) -> None:
     assert 'lictor_cut_total{direction="inbound",reason="denied"} 3' in server.sidecar.metrics.render()
     for _, writer in (kept, dropped, ws, ws_dropped, silent_kept, silent_dropped, idle):
         await hang_up(writer)
-    await until(lambda: server.sidecar.live_calls() == 0)
+    await eventually(lambda: server.sidecar.live_calls() == 0)
 
 
 @with_mesh
@@ -157,7 +157,7 @@ async def test_each_grpc_stream_is_reauthorized() -> None:
         await both.write(b"one")
         assert await both.read() == b"one"
         await up.write(b"two")
-        await until(lambda: service.calls.total() == 3)
+        await eventually(lambda: service.calls.total() == 3)
 
         await server.push(intentions=(paths(method("Up"), method("Unary")),))
 

@@ -11,8 +11,8 @@ from raftstate.model.proxy.traffic import CallerCounts
 from raftstate.model.rows.intention import AUDIT, ENFORCE, RECORD, HTTPMatch, Intention, Permission
 from tests.support.http.filter import App
 from tests.support.http.sidecar_requests import get
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import Member, Mesh, deny, hang_up, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import Member, Mesh, deny, hang_up
 from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
 
@@ -104,7 +104,7 @@ async def test_recording_still_enforces_intentions_and_records_allowed_calls(mes
     assert requests(server) == {("", ""), ("POST", "/a")}
     missed = next(one.last for one in counts(server).requests if not one.path)
     assert await get(client, "/a") == 200
-    await until(lambda: counts(server).calls == 3)
+    await eventually(lambda: counts(server).calls == 3)
     found = {(one.method, one.path): one.last for one in counts(server).requests}
     assert found["", ""] == missed, "since the mode began all requests are noted"
     assert found["GET", "/a"] > missed

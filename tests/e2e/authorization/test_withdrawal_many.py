@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from raftstate.model.rows.certificates import Revocation
-from tests.support.promises import Since
-from tests.support.sidecars.agentless import Member, Mesh, allow, echo, until
+from tests.support.promises import Since, eventually
+from tests.support.sidecars.agentless import Member, Mesh, allow, echo
 
 CALLERS, STREAMS = 20, 50
 ENDED_S_MAX = 1.0
@@ -60,7 +60,7 @@ async def test_a_revocation_among_a_thousand_streams_promptly_closes_only_its_ow
         assert await callers[7].ask() == b""
         for _, writer in (*denied, *others):
             writer.transport.abort()
-        await until(lambda: server.sidecar.live_calls() == 0)
+        await eventually(lambda: server.sidecar.live_calls() == 0)
 
 
 async def _withdraw(server: Member, caller: Member, by: str, services: list[str]) -> None:

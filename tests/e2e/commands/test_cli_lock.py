@@ -13,10 +13,9 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.consul.foreign_clients import Lines, leader_killed
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +88,7 @@ def test_a_signal_is_forwarded_to_the_program_and_the_lock_is_released(cluster: 
         held.next("began")
         with lock(cluster, 1, "jobs/signal", "-name", "waiting") as waiting:
             sessions = cluster.api(0)
-            assert wait_until(lambda: "waiting" in sessions.get("/v1/session/list").text, PATIENCE_S)
+            wait_until(lambda: "waiting" in sessions.get("/v1/session/list").text)
             waiting.process.send_signal(signal.SIGTERM)
             assert waiting.process.wait(15) == 128 + signal.SIGTERM
             assert "waiting" not in sessions.get("/v1/session/list").text

@@ -25,10 +25,9 @@ import pytest
 from cli.main import main
 from node.security.tls.contexts import ALPN_JOIN
 from node.version import CONSUL_VERSION
-from node.waiting import wait_until
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -112,7 +111,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     found.config.write_text(json.dumps(config))
     log = directory / "agent.log"
     with AgentProcess(log, "-config-file", str(found.config)):
-        assert wait_until(found.is_ready, 2 * PATIENCE_S), log.read_text()
+        wait_until(found.is_ready, 2 * PATIENCE_S, explain=log.read_text)
         yield found
 
 
@@ -206,7 +205,7 @@ def test_a_coordinate_wakes_a_query_that_waits_with_the_index_of_its_node(server
 
 
 def test_autopilot_settings_are_read_back_as_written(server: Server) -> None:
-    assert wait_until(lambda: server.get(AUTOPILOT).json["ServerStabilizationTime"] == "3s", PATIENCE_S)
+    wait_until(lambda: server.get(AUTOPILOT).json["ServerStabilizationTime"] == "3s")
     settings = {
         "CleanupDeadServers": False,
         "LastContactThreshold": "200ms",

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_call, stand, tls_of, upstream
 from tests.support.nodes.processes import Mesh, running
 from tests.support.ports import free_ports
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 HOST = "site.api-gateway.consul"
@@ -76,15 +76,15 @@ def test_a_grpc_listener_with_the_mesh_certificate_an_inverted_match_and_limits(
         with running(
             [sys.executable, "-m", "cli", "gateway", "edge", "-http-addr", stage.hosts[0]], env=stage.environment()
         ):
-            assert wait_until(lambda: status(HOST, track="stable") == 200, TIMEOUT_S)
+            wait_until(lambda: status(HOST, track="stable") == 200, TIMEOUT_S)
             assert status("site.api-gateway.dc1.consul", track="stable") == 200
             assert (status(HOST, track="beta"), status(HOST), status("shop.example")) == (404, 404, 0)
 
             route(
                 "shop", ["shop.example"], {"Services": [{"Name": "site", "Limits": {"max_concurrent_requests": 1}}]}
             )
-            assert wait_until(lambda: status("shop.example") == 200, TIMEOUT_S)
-            assert wait_until(lambda: "rule" in explained_steps(f"https://shop.example:{port}/"), TIMEOUT_S)
+            wait_until(lambda: status("shop.example") == 200, TIMEOUT_S)
+            wait_until(lambda: "rule" in explained_steps(f"https://shop.example:{port}/"), TIMEOUT_S)
             held = threads.submit(status, "shop.example", "/hold")
             assert arrived.wait(TIMEOUT_S)
             assert status("shop.example") == 503
@@ -116,7 +116,7 @@ def test_ecdh_curves_restrict_the_key_exchange(stage: Mesh, caller: str, callee:
     with serving_http(Web) as app:
         stand(stage, callee, "site", app)
         stand(stage, caller, "shop", 0, "-upstreams", "site")
-        assert wait_until(lambda: accepts("secp384r1") and not accepts("prime256v1"), TIMEOUT_S)
-        assert wait_until(lambda: http_call(upstream(stage, "shop-1", "site"), "GET", "/")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: accepts("secp384r1") and not accepts("prime256v1"), TIMEOUT_S)
+        wait_until(lambda: http_call(upstream(stage, "shop-1", "site"), "GET", "/")[0] == 200, TIMEOUT_S)
         configure()
-        assert wait_until(lambda: accepts("prime256v1"), TIMEOUT_S)
+        wait_until(lambda: accepts("prime256v1"), TIMEOUT_S)

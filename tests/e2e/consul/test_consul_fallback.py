@@ -19,7 +19,6 @@ from cli.errors import EXIT_UNKNOWN, UserFacingError
 from cli.main import main
 from node.api.client.exchange import ResponseStream
 from node.migration.importing.importer import Importer
-from node.waiting import wait_until
 from tests.support.consul.discovery_across_datacenters import (
     Agent,
     assert_dns_and_failover,
@@ -29,7 +28,7 @@ from tests.support.consul.discovery_across_datacenters import (
 from tests.support.nodes.dev_agent import LICTOR, answers, running, typed
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.external
 
@@ -51,12 +50,12 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Agent, Ag
             path.write_text(json.dumps(config))
             stack.enter_context(running(CONSUL, "agent", "-dev", "-bind=127.0.0.1", f"-config-file={path}", log=log))
             address = f"127.0.0.1:{ports['http']}"
-            assert wait_until(lambda at=address: answers(at, [CONSUL]), PATIENCE_S), log.read_text()
+            wait_until(lambda at=address: answers(at, [CONSUL]), explain=log.read_text)
             agents.append(Agent(ports["http"], ports["dns"]))
             first_wan = ports["serf_wan"]
         dc1, dc2 = agents
         listed = lambda: typed(f"127.0.0.1:{dc1.http}", [CONSUL], "catalog", "datacenters")  # noqa: E731
-        assert wait_until(lambda: "dc2" in listed(), PATIENCE_S)
+        wait_until(lambda: "dc2" in listed())
         asyncio.run(populate(dc1, dc2))
         yield dc1, dc2
 

@@ -17,12 +17,11 @@ from typing import Any
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.consul.foreign_clients import Lines, is_root, leader_killed, npm_home
 from tests.support.consul.haproxy import CONFIG, until_served_by
 from tests.support.nodes.processes import Mesh, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -77,7 +76,7 @@ def test_npm_consul_reads_watches_and_locks_across_a_leader_failure(cluster: Mes
         with leader_killed(cluster):
             before = good()
             change(2)
-            assert wait_until(lambda: good() > before + 20, PATIENCE_S)
+            wait_until(lambda: good() > before + 20)
         change(3)
         npm.tell("end")
         counted = json.loads(npm.next("ended"))
@@ -154,15 +153,15 @@ def test_dns_answers_dig_across_a_leader_failure(cluster: Mesh) -> None:
     need("dig")
     register(cluster, 1, "dug", "dug-1", 1)
     digger = Digger(dns_port(cluster), "_dug._tcp.service.consul", {"1", "2"})
-    assert wait_until(lambda: digger.ask() == {"1"}, PATIENCE_S)
+    wait_until(lambda: digger.ask() == {"1"})
     digger.start()
     with leader_killed(cluster):
         before = digger.good
         register(cluster, 1, "dug", "dug-2", 2)
-        assert wait_until(lambda: digger.ask() == {"1", "2"}, PATIENCE_S)
-        assert wait_until(lambda: digger.good > before + 5, PATIENCE_S)
+        wait_until(lambda: digger.ask() == {"1", "2"})
+        wait_until(lambda: digger.good > before + 5)
         cluster.api(1).put("/v1/agent/check/fail/service:dug-2")
-        assert wait_until(lambda: digger.ask() == {"1"}, PATIENCE_S)
+        wait_until(lambda: digger.ask() == {"1"})
     digger.over.set()
     digger.join(30)
     assert digger.bad == []
@@ -229,14 +228,14 @@ def test_prometheus_finds_targets_across_a_leader_failure(cluster: Mesh, tmp_pat
             mounted = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
             prometheus = ["unshare", "-m", "sh", "-c", mounted, str(tmp_path / "resolv.conf"), *prometheus]
         stack.enter_context(running(prometheus))
-        assert wait_until(lambda: targets.up(job) == 2, PATIENCE_S), targets.active(job)
+        wait_until(lambda: targets.up(job) == 2, explain=lambda: targets.active(job))
         if job == "http":
             assert_labels(cluster, targets.active(job)[f"127.0.0.1:{ports[0]}"]["discoveredLabels"], ports[0])
         with leader_killed(cluster):
             register(cluster, 1, "metrics", "m3", ports[2])
-            assert wait_until(lambda: targets.up(job) == 3, PATIENCE_S), targets.active(job)
+            wait_until(lambda: targets.up(job) == 3, explain=lambda: targets.active(job))
         cluster.api(1).put("/v1/agent/service/deregister/m3")
-        assert wait_until(lambda: targets.up(job) == 2 == len(targets.active(job)), PATIENCE_S), targets.active(job)
+        wait_until(lambda: targets.up(job) == 2 == len(targets.active(job)), explain=lambda: targets.active(job))
 
 
 def assert_labels(cluster: Mesh, labels: dict[str, str], port: int) -> None:

@@ -20,10 +20,9 @@ from pathlib import Path
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.consul.foreign_clients import is_root, leader_killed
 from tests.support.nodes.processes import Mesh, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -152,19 +151,19 @@ def test_patroni_fails_over_while_servers_are_killed(cluster: Mesh) -> None:
         def shows_roles() -> bool:
             return sorted(one.role() for one in members) == ["primary", "replica"]
 
-        assert wait_until(shows_roles, 60.0), [one.role() for one in members]
+        wait_until(shows_roles, 60.0, explain=lambda: ([one.role() for one in members]))
         first, second = sorted(members, key=Member.role)
         assert leader() == first.name
-        assert wait_until(lambda: found_by("primary") == [f"{SCOPE}/{first.name}"], PATIENCE_S), found_by("primary")
+        wait_until(lambda: found_by("primary") == [f"{SCOPE}/{first.name}"], explain=lambda: found_by("primary"))
         assert first.sql("create table kept (n int); insert into kept values (1)").startswith("CREATE TABLE")
         with leader_killed(cluster):
             # The lock outlives the election: who led leads, and writes.
             assert leader() == first.name
             assert first.sql("insert into kept values (2) returning n").startswith("2\n")
-            assert wait_until(lambda: second.sql("select n from kept order by n") == "1\n2\n", PATIENCE_S)
+            wait_until(lambda: second.sql("select n from kept order by n") == "1\n2\n")
             os.killpg(processes[first.name].pid, signal.SIGKILL)
             first.kill_postgres()
-            assert wait_until(lambda: leader() == second.name and second.role() == "primary", FAILOVER_S_MAX)
+            wait_until(lambda: leader() == second.name and second.role() == "primary", FAILOVER_S_MAX)
         assert second.sql("insert into kept values (3) returning n").startswith("3\n")
         assert second.sql("select n from kept order by n") == "1\n2\n3\n"
-        assert wait_until(lambda: f"{SCOPE}/{second.name}" in found_by("primary"), PATIENCE_S), found_by("primary")
+        wait_until(lambda: f"{SCOPE}/{second.name}" in found_by("primary"), explain=lambda: found_by("primary"))

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 import consul
 import pytest
 
-from tests.support.api.http_api import eventually, serving
-from tests.support.promises import PATIENCE_S
+from tests.support.api.http_api import serving
+from tests.support.promises import PATIENCE_S, eventually
 
 
 @pytest.fixture

@@ -15,10 +15,9 @@ from cli.errors import UserFacingError
 from node.migration.importing.archive import read_snapshot
 from node.migration.importing.importer import Importer
 from node.migration.importing.read import read_content
-from node.waiting import wait_until
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 pytestmark = [pytest.mark.external, pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")]
@@ -49,7 +48,7 @@ def consul(tmp_path):
     flags = ("-dns-port=-1", "-grpc-port=-1", "-bind=127.0.0.1", f"-config-file={config}")
     with running(CONSUL, "agent", "-dev", *map(str, ports), *flags, log=tmp_path / "consul.log"):
         api = Api(f"127.0.0.1:{http}", token=OLD_ROOT)
-        assert wait_until(lambda: _is_ready(api), PATIENCE_S)
+        wait_until(lambda: _is_ready(api))
         for name in SERVICES:
             api.put("/v1/catalog/register", {"Node": "printer", "Address": "192.0.2.7", "Service": {"Service": name}})
         api.put("/v1/kv/app/limit", b"12")
@@ -376,6 +375,6 @@ def test_copying_services_back_names_the_cluster_that_rejects_its_token(consul, 
     flags = ("-from", consul.address, "-from-token", token["SecretID"], "-http-addr", lictor.address)
     log = tmp_path / "import.log"
     with running(*LICTOR, "import", *flags, "-token", NEW_ROOT, "-services-back", "-watch", "-every", "1s", log=log):
-        assert wait_until(lambda: "Ctrl-C" in log.read_text(), PATIENCE_S), log.read_text()
+        wait_until(lambda: "Ctrl-C" in log.read_text(), explain=log.read_text)
         consul.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-        assert wait_until(lambda: f"{consul.address}: ACL not found" in log.read_text(), PATIENCE_S), log.read_text()
+        wait_until(lambda: f"{consul.address}: ACL not found" in log.read_text(), explain=log.read_text)

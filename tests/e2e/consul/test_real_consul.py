@@ -16,11 +16,10 @@ from pathlib import Path
 import pytest
 
 from node.api.client.client import ApiClient
-from node.waiting import wait_until
 from tests.support.api import blocking_matrix
 from tests.support.nodes.dev_agent import LICTOR, answers, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 pytestmark = [pytest.mark.external, pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")]
@@ -41,7 +40,7 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     log = tmp_path_factory.mktemp("consul") / "log"
     none = ("-dns-port=-1", "-grpc-port=-1", "-bind=127.0.0.1")
     with running(CONSUL, "agent", "-dev", *map(str, ports), *none, log=log):
-        assert wait_until(lambda: answers(f"127.0.0.1:{http}", [CONSUL]), PATIENCE_S), log.read_text()
+        wait_until(lambda: answers(f"127.0.0.1:{http}", [CONSUL]), explain=log.read_text)
         yield f"127.0.0.1:{http}"
 
 
@@ -88,7 +87,7 @@ def test_indexes_advance_as_consuls_do(lictor: str, consul: str) -> None:
         rows = ApiClient(consul).get("/v1/catalog/service/consul").json()
         return bool(rows and rows[0]["TaggedAddresses"])
 
-    assert wait_until(has_registered_itself, PATIENCE_S)
+    wait_until(has_registered_itself)
     ours = blocking_matrix.record(lictor)
     theirs = blocking_matrix.record(consul)
     assert ours.changed - ours.advanced == set()
@@ -124,4 +123,4 @@ def test_consuls_proxy_calls_and_is_called(lictor: str, tmp_path: Path) -> None:
         }.items():
             programs.enter_context(running(*command, log=tmp_path / f"{name}.log"))
         for port in (to_api, to_db):
-            assert wait_until(lambda port=port: page(port) == b"from the app\n", PATIENCE_S), page(port)
+            wait_until(lambda port=port: page(port) == b"from the app\n", explain=lambda port=port: page(port))

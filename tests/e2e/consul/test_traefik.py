@@ -14,10 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 TRAEFIK = os.environ.get("TRAEFIK_PROGRAM", "")
 pytestmark = [pytest.mark.external, pytest.mark.skipif(not TRAEFIK, reason="TRAEFIK_PROGRAM names no program")]
@@ -56,9 +55,7 @@ def test_traefik_calls_services_of_the_catalog_and_of_the_mesh(tmp_path: Path) -
         }.items():
             programs.enter_context(running(*command, log=tmp_path / f"{name}.log"))
         for name in ("plain", "meshed"):
-            assert wait_until(lambda name=name: page(name) == "from the app\n", PATIENCE_S), (
-                tmp_path / "traefik.log"
-            ).read_text()
+            wait_until(lambda name=name: page(name) == "from the app\n", explain=(tmp_path / "traefik.log").read_text)
         typed(address, LICTOR, "intentions", "create", "-deny", "-replace", "traefik", "meshed")
-        assert wait_until(lambda: page("meshed") == "Bad Gateway", PATIENCE_S), page("meshed")
+        wait_until(lambda: page("meshed") == "Bad Gateway", explain=lambda: page("meshed"))
         assert page("plain") == "from the app\n"

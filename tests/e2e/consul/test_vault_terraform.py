@@ -16,10 +16,9 @@ import pytest
 
 from cli.api.client import Api
 from cli.terminal.flags import Args
-from node.waiting import wait_until
 from tests.support.nodes.dev_agent import dev_agent, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -67,18 +66,18 @@ def test_vault_stores_its_secrets_and_leader_lock_and_registers_itself(address: 
             made = vault("operator", "init", "-key-shares=1", "-key-threshold=1", "-format=json")
             return made
 
-        assert wait_until(founded, PATIENCE_S), log.read_text()
+        wait_until(founded, explain=log.read_text)
         keys = json.loads(made)
         environment["VAULT_TOKEN"] = keys["root_token"]
         assert vault("operator", "unseal", keys["unseal_keys_b64"][0])
-        assert wait_until(lambda: "active" in vault("status"), PATIENCE_S), log.read_text()
+        wait_until(lambda: "active" in vault("status"), explain=log.read_text)
         assert vault("secrets", "enable", "-path=own", "kv")
         assert vault("kv", "put", "own/shop", "limit=7")
         assert vault("kv", "get", "-field=limit", "own/shop").strip() == "7"
         (lock,) = get(address, "/v1/kv/vault/core/lock")
         assert lock["Session"]
         path = "/v1/health/service/vault?passing&tag=active"
-        assert wait_until(lambda: get(address, path), PATIENCE_S), log.read_text()
+        wait_until(lambda: get(address, path), explain=log.read_text)
 
 
 @pytest.mark.skipif(not TERRAFORM, reason="TERRAFORM_PROGRAM names no program")
@@ -110,7 +109,7 @@ def test_terraform_stores_and_locks_its_state(address: str, tmp_path: Path) -> N
     assert begun.returncode == 0, begun.stderr
     apply = (TERRAFORM, here, "apply", "-auto-approve", "-no-color")
     with subprocess.Popen(apply, env=os.environ | own, stdout=subprocess.PIPE, text=True) as first:
-        assert wait_until(started.exists, PATIENCE_S)
+        wait_until(started.exists)
         second = ran(*apply, **own)
         go_on.write_text("")
         shown = first.communicate()[0]

@@ -14,11 +14,11 @@ from raftstate.clock import utc_now
 from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
 )
-from tests.support.api.rpc import eventually
 from tests.support.datacenters.status import advised, lictor
 from tests.support.diagnosis.advice import Advice
 from tests.support.nodes.federation import federation
 from tests.support.nodes.small_mesh import poll
+from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload, allow
 
 pytestmark = pytest.mark.slow

@@ -21,9 +21,8 @@ from node.multicluster.federation.messages import PING
 from node.multicluster.links.messages import HOPS_MAX, RemoteRequest, hops
 from raftstate.model.rows.link import Link
 from raftstate.state import commands
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import Federation, federation
-from tests.support.promises import PATIENCE_S, promptly
+from tests.support.promises import PATIENCE_S, eventually, promptly
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 through = pytest.mark.parametrize("node", ["server-1", "client-1"])

@@ -16,10 +16,9 @@ from node.config.file import parse_config
 from node.multicluster.links.local_cluster import LocalCluster
 from node.version import LICTOR_VERSION
 from raftstate.model.rows.link import Link
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

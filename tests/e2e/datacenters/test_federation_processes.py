@@ -15,9 +15,8 @@ import pytest
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.main import main
-from node.waiting import wait_until
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +50,7 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
         assert main(["apply", "-http-addr", second, "-dry-run", "-f", str(resolver)]) == 0
 
         assert "Partitioned: dc2" in cluster("partition", "dc2")
-        assert wait_until(lambda: links() == ["down", "down"], PATIENCE_S)
+        wait_until(lambda: links() == ["down", "down"])
         assert main(["kv", "get", "-http-addr", first, "-datacenter", "dc2", "greeting"]) != 0
         assert "No path to datacenter 'dc2'" in capsys.readouterr().err
         cluster("kill", "dc2")
@@ -60,7 +59,7 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
         cluster("pause", "server-1.dc1")
         cluster("heal")
         cluster("resume")
-        assert wait_until(lambda: links() == ["up", "up"], PATIENCE_S)
+        wait_until(lambda: links() == ["up", "up"])
 
         assert "NODE.DATACENTER" in cluster("kill", "leader", exit_code=2)
         assert "has 2" in cluster("up", "-datacenters", "3", exit_code=2)
@@ -110,10 +109,10 @@ def test_servers_federate_by_retry_join_wan(tmp_path: Path, flag: str) -> None:
             server(tmp_path / "dc3", f"-encrypt={OTHER_KEY}", join),
         ):
             for api in (dc1, dc2):
-                assert wait_until(lambda: has_servers(api, "same.dc1", "same.dc2"), PATIENCE_S)  # noqa: B023
+                wait_until(lambda: has_servers(api, "same.dc1", "same.dc2"))  # noqa: B023
             dc1.put("/v1/kv/key", b"x", params={"dc": "dc2"})
             assert dc2.get("/v1/kv/key").json()[0]["Value"] == "eA=="
-            assert wait_until(lambda: "a different `encrypt` key" in (tmp_path / "dc3.log").read_text(), PATIENCE_S)
+            wait_until(lambda: "a different `encrypt` key" in (tmp_path / "dc3.log").read_text())
             assert dc1.get("/v1/catalog/datacenters").json() == ["dc1", "dc2"]
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from node.multicluster.federation import links, wan_join
-from tests.support.api.rpc import eventually
 from tests.support.datacenters.replication import (
     FEDERATION,
     PRIMARY_IS_DC1,
@@ -21,7 +20,7 @@ from tests.support.datacenters.replication import (
     responds,
 )
 from tests.support.nodes.federation import Datacenter, Federation, federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

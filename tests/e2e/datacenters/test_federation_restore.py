@@ -15,9 +15,9 @@ from tests.support.datacenters.replication import (
     lictor,
     reaches,
     responds,
-    until,
 )
 from tests.support.nodes.federation import Datacenter, Federation, federation
+from tests.support.promises import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 ENTRIES = "/v1/config/service-defaults"
@@ -136,7 +136,7 @@ async def test_a_primary_rebuilt_from_before_its_promotion_does_not_overwrite_a_
         async def names_the_cause() -> bool:
             return "older than its promotion" in await lictor(dc3, "operator federation status")
 
-        await until(names_the_cause)
+        await eventually(names_the_cause)
         if promoted == "dc2":
             await lictor(rebuilt, "operator federation promote")
             assert (await reaches(dc3, "blocked", "dc2"))["Conflicts"] == ["service-defaults revoked (deleted here)"]
@@ -161,7 +161,7 @@ async def test_the_primary_stays_the_primary_with_the_snapshot_of_a_secondary(tm
         async def accepts_writes() -> bool:
             return (await rebuilt.request("PUT", "/v1/config", defaults("new"))).status == 200
 
-        await until(accepts_writes)
+        await eventually(accepts_writes)
 
 
 async def test_a_restore_ends_blocking_queries_on_a_client_agent(tmp_path: Path) -> None:
@@ -177,7 +177,7 @@ async def test_a_restore_ends_blocking_queries_on_a_client_agent(tmp_path: Path)
             cached = dc1.backend("client-1").cache.peek("kv.get", {"key": "key"})
             return cached is not None and cached.waiters > 0 and cached.result is not None
 
-        await until(is_waiting)
+        await eventually(is_waiting)
         await dc1.put("/v1/snapshot", backup)
         assert (await blocked).text == "old"
 

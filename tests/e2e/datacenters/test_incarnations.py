@@ -16,7 +16,8 @@ from tests.support.datacenters.peers import addresses, register, resolve
 from tests.support.datacenters.replication import SETTINGS, defaults, lictor, responds
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter, Federation, federation
-from tests.support.nodes.peering import clusters, export, peer, wait_for_state, wait_until
+from tests.support.nodes.peering import clusters, export, peer, wait_for_state
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,7 @@ async def test_a_rebuilt_peer_replaces_the_data_of_the_old_one(tmp_path: Path) -
         async def trusted() -> list[str]:
             return [row["TrustDomain"] for row in (await us.backend().query("connect.linked_trust")).value]
 
-        await wait_until(trusted, [(await rebuilt.get("/v1/connect/ca/roots"))["TrustDomain"]])
+        await eventually(trusted, equals=[(await rebuilt.get("/v1/connect/ca/roots"))["TrustDomain"]])
 
 
 async def test_a_datacenter_whose_disks_were_rolled_back_is_followed(tmp_path: Path) -> None:
@@ -65,7 +66,7 @@ async def test_a_datacenter_whose_disks_were_rolled_back_is_followed(tmp_path: P
         await write_history(dc2)
         await register(dc2, "api", "192.0.2.2")
         await dc1.wait_for_links({"dc2": "up"})
-        await wait_until(partial(resolve, dc1, "api.service.dc2.consul"), ["192.0.2.2"])
+        await eventually(partial(resolve, dc1, "api.service.dc2.consul"), equals=["192.0.2.2"])
         waiting = [await blocking(dc1, "/v1/health/service/api?dc=dc2", node) for node in dc1.nodes]
         await dc2.stop()
         shutil.rmtree(disk)
@@ -84,7 +85,7 @@ async def test_a_peer_that_recovered_from_a_lost_quorum_is_followed(tmp_path: Pa
         force_members(eu.config, eu.config.node("server-1"), parse_peers("server-1", eu.config))
         await eu.start()
         await register(eu, "api", "192.0.2.2")
-        await wait_until(partial(addresses, us, "api", "eu"), ["192.0.2.2"])
+        await eventually(partial(addresses, us, "api", "eu"), equals=["192.0.2.2"])
 
 
 async def restore_on_new_servers(made: Federation, original: Datacenter, backup: bytes, **options: Any) -> Datacenter:
@@ -120,30 +121,30 @@ async def test_a_peer_keeps_to_the_original_until_the_copy_is_chosen(tmp_path: P
         # A recovery needs no step, but an original that was only cut off is followed again.
         await us.stop()
         copy = await restore_on_new_servers(made, us, backup)
-        await wait_until(seen, ["192.0.2.2"])
+        await eventually(seen, equals=["192.0.2.2"])
         await us.start()
-        await wait_until(seen, ["192.0.2.1"])
-        await wait_until(partial(causes, eu), ["peering-copy"])
-        await wait_until(partial(causes, copy), ["peering-is-copy"])
+        await eventually(seen, equals=["192.0.2.1"])
+        await eventually(partial(causes, eu), equals=["peering-copy"])
+        await eventually(partial(causes, copy), equals=["peering-is-copy"])
         assert "establish the peering in the copy" in await lictor(eu, "peering read -name us")
 
         # The choice outlasts this cluster's restart, and an outage of the original.
         await asyncio.gather(us.stop(), eu.stop())
         await eu.start()
-        await wait_until(partial(causes, eu), ["peering-copy", "peering-down"])
+        await eventually(partial(causes, eu), equals=["peering-copy", "peering-down"])
         assert "No path to peer" in await seen()
         await us.start()
-        await wait_until(seen, ["192.0.2.1"])
+        await eventually(seen, equals=["192.0.2.1"])
 
         await peer(copy, eu, "us", "eu")
-        await wait_until(seen, ["192.0.2.2"])
-        await wait_until(partial(causes, us), ["peering-is-copy"])
+        await eventually(seen, equals=["192.0.2.2"])
+        await eventually(partial(causes, us), equals=["peering-is-copy"])
 
         # Cleaning up a cluster that is not followed does not end the peering.
         await us.request("DELETE", "/v1/peering/eu")
         await register(copy, "api", "192.0.2.3")
-        await wait_until(seen, ["192.0.2.3"])
-        await wait_until(partial(causes, eu), [])
+        await eventually(seen, equals=["192.0.2.3"])
+        await eventually(partial(causes, eu), equals=[])
         await wait_for_state(eu, "us", "ACTIVE")
 
 
@@ -172,13 +173,13 @@ async def test_a_dialer_finds_the_original_behind_a_shared_address(tmp_path: Pat
             await eu.stop()
             backends[:] = [copy, copy, us, copy, copy, us, us]
             await eu.start()
-            await wait_until(seen, ["192.0.2.1"])
+            await eventually(seen, equals=["192.0.2.1"])
             await wait_for_state(us, "eu", "ACTIVE")
             assert backends == [us]
 
             backends[:] = [copy]
             await peer(eu, copy, "eu", "us", **shared)
-            await wait_until(seen, ["192.0.2.2"])
+            await eventually(seen, equals=["192.0.2.2"])
             await eu.stop()
 
 
@@ -193,7 +194,7 @@ async def test_a_copy_of_a_datacenter_cannot_take_its_place(tmp_path: Path, name
         joined = await copy.request("PUT", f"/v1/agent/join/{fed[other].config.servers()[0].rpc_endpoint}?wan")
         assert "two different clusters are named" in joined.text
         await original.start()
-        await wait_until(partial(resolve, fed[other], f"api.service.{name}.consul"), ["192.0.2.1"])
+        await eventually(partial(resolve, fed[other], f"api.service.{name}.consul"), equals=["192.0.2.1"])
         await fed["dc1"].put("/v1/config", defaults("later"))
         await responds(fed["dc2"], "/v1/config/service-defaults/later", 200)
         assert await copy.get("/v1/catalog/datacenters") == [name]

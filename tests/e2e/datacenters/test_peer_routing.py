@@ -24,8 +24,9 @@ from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter
-from tests.support.nodes.peering import clusters, export, peer, wait_until
+from tests.support.nodes.peering import clusters, export, peer
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload, allow
 from tests.support.sidecars.reserved_plan import with_reserved_ports
 
@@ -104,8 +105,8 @@ async def test_calls_follow_the_export(tmp_path: Path, proxy: str) -> None:
         seen = partial(versions, ports["api"])
         subsets = {name: {"Filter": f'Service.Proxy.DestinationServiceID == "api-{name}"'} for name in ("v1", "v2")}
         await set_entry(eu, "resolver", "api", Subsets=subsets, DefaultSubset="v1")
-        await wait_until(seen, {"v1", "v2"})
-        await wait_until(partial(grpc_versions, ports["rpc"]), {b"v1", b"v2"})
+        await eventually(seen, equals={"v1", "v2"})
+        await eventually(partial(grpc_versions, ports["rpc"]), equals={b"v1", b"v2"})
         assert await echo_over_websocket(ports["api"]) == "hello"
 
         gateway = await Gateway(stack, eu).start()
@@ -113,11 +114,11 @@ async def test_calls_follow_the_export(tmp_path: Path, proxy: str) -> None:
         entry["Services"][0]["ApplyResolverAndSplitter"] = True
         await eu.put("/v1/config", entry)
         await lictor(eu, "services export -name api -consumer-peers asia")
-        await wait_until(seen, {"v1"})
+        await eventually(seen, equals={"v1"})
         for weight, expected in ((100, {"v2"}), (50, {"v1", "v2"}), (0, {"v1"})):
             splits = [{"Weight": 100 - weight, "ServiceSubset": "v1"}, {"Weight": weight, "ServiceSubset": "v2"}]
             await set_entry(eu, "splitter", "api", Splits=splits)
-            await wait_until(seen, expected)
+            await eventually(seen, equals=expected)
         assert proxy == "envoy" or "1 of 1 instances" in await why(us, "web", "api@eu.peer", "nothing")
         assert gateway.relayed("inbound") or proxy == "built-in"  # which keeps its direct sessions
 
@@ -137,7 +138,7 @@ async def test_an_ingress_gateway_uses_the_exported_protocol(tmp_path: Path) -> 
         ):
             await us.put("/v1/config", entry)
         await Workload(stack, us, "edge").start(gateway="api-gateway", config={"bind_address": "127.0.0.1"})
-        await wait_until(partial(grpc_versions, port), {b"v1", b"v2"})
+        await eventually(partial(grpc_versions, port), equals={b"v1", b"v2"})
         assert await echo_over_websocket(port) == "hello"
 
 

@@ -19,8 +19,9 @@ from tests.support.datacenters.peers import addresses, register
 from tests.support.diagnosis.advice import Advice
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter
-from tests.support.nodes.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
+from tests.support.nodes.peering import clusters, establish, export, generate_token, peer, wait_for_state
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -99,7 +100,7 @@ async def test_the_life_of_a_peering(tmp_path: Path) -> None:
         waiting = asyncio.ensure_future(us.get(f"/v1/health/service/api?peer=eu&index={index}", node="client-1"))
         await export(eu, dc1=["db"])
         assert await waiting == []
-        await wait_until(partial(addresses, us, "db", "eu", node="client-1"), ["192.0.2.2"])
+        await eventually(partial(addresses, us, "db", "eu", node="client-1"), equals=["192.0.2.2"])
 
         # While the peer is down, the last result is served. Deleting the peering ends that, and the peer learns it.
         await eu.stop()
@@ -108,14 +109,14 @@ async def test_the_life_of_a_peering(tmp_path: Path) -> None:
         assert "No path to peer 'eu'" in await addresses(us, "unseen", "eu")
         assert (await us.request("DELETE", "/v1/peering/eu", node="client-1")).status == 200
         assert await us.get("/v1/peerings") == []
-        await wait_until(partial(addresses, us, "db", "eu", node="client-1"), [])
+        await eventually(partial(addresses, us, "db", "eu", node="client-1"), equals=[])
         await eu.start()
         await wait_for_state(eu, "dc1", "TERMINATED")
         assert await addresses(eu, "web", "dc1") == []
 
         # The name can be used again, and the other side can delete it too.
         await peer(us, eu, "dc1", "eu")
-        await wait_until(partial(addresses, eu, "web", "dc1"), ["192.0.2.3"])
+        await eventually(partial(addresses, eu, "web", "dc1"), equals=["192.0.2.3"])
         await eu.request("DELETE", "/v1/peering/dc1")
         await wait_for_state(us, "eu", "TERMINATED")
 
@@ -151,7 +152,7 @@ async def test_commands_dns_and_queries_with_acls(tmp_path: Path, capsys: pytest
         await lictor(eu, "services export -name * -consumer-peers other")
         assert "wildcard" in await lictor(eu, "services unexport -name api -consumer-peers other", code=1)
         await wait_for_state(us, "eu", "ACTIVE")
-        await wait_until(partial(us.get, "/v1/imported-services"), [{"Service": "api", "SourcePeer": "eu"}])
+        await eventually(partial(us.get, "/v1/imported-services"), equals=[{"Service": "api", "SourcePeer": "eu"}])
         assert (await lictor(us, "peering list", reader)).split()[-5:] == ["eu", "ACTIVE", "1", "0", "-"]
         assert "Imported Services:     1" in await lictor(us, "peering read -name eu", reader)
         assert await lictor(eu, "peering exported-services -name us") == "api\n"
@@ -169,7 +170,7 @@ async def test_commands_dns_and_queries_with_acls(tmp_path: Path, capsys: pytest
         await lictor(eu, f"apply {tmp_path / 'eu.hcl'}")
 
         # Local rules do not name a peer's services: reading them takes a token that can write some service.
-        await wait_until(partial(addresses, us, "api", "eu", token=app, node="client-1"), ["192.0.2.1"])
+        await eventually(partial(addresses, us, "api", "eu", token=app, node="client-1"), equals=["192.0.2.1"])
         assert await addresses(us, "api", "eu", token=namesake) == await addresses(us, "api", "eu", token="") == []
         targets = [{"Peer": "nobody"}, {"Peer": "eu"}]
         await us.request(
@@ -193,7 +194,7 @@ async def test_commands_dns_and_queries_with_acls(tmp_path: Path, capsys: pytest
         await lictor(eu, "peering delete -name us")
         await eu.put("/v1/snapshot", snapshot)
         assert await eu.get("/v1/peerings") == []
-        await wait_until(partial(dns.dig, "api.service.eu.peer.consul"), "NXDOMAIN")
+        await eventually(partial(dns.dig, "api.service.eu.peer.consul"), equals="NXDOMAIN")
 
         async def follow_advice(cluster: Datacenter, name: str, command: str) -> str:
             await wait_for_state(cluster, name, "TERMINATED")
@@ -228,7 +229,7 @@ async def test_a_link_through_mesh_gateways_serves_all_servers(tmp_path: Path) -
         assert (await us.get("/v1/peering/eu"))["PeerServerAddresses"] == [f"127.0.0.1:{theirs.port}"]
         assert min(ours.relayed("outbound"), theirs.relayed("inbound")) >= 2
         for server in eu.servers:
-            await wait_until(partial(addresses, eu, "web", "us", node=server), ["192.0.2.3"])
+            await eventually(partial(addresses, eu, "web", "us", node=server), equals=["192.0.2.3"])
         assert [row["Cause"] for row in (await us.get("/v1/mesh/status"))["Troubles"]] == ["peering-trust-domain"]
 
         # Without the setting, the peer learns the servers' addresses and needs no gateway.
@@ -237,11 +238,11 @@ async def test_a_link_through_mesh_gateways_serves_all_servers(tmp_path: Path) -
         async def dialed() -> list[str]:
             return sorted((await us.get("/v1/peering/eu"))["PeerServerAddresses"])
 
-        await wait_until(dialed, sorted(server.rpc_endpoint for server in eu.config.servers()))
+        await eventually(dialed, equals=sorted(server.rpc_endpoint for server in eu.config.servers()))
         await asyncio.gather(ours.stop(), theirs.stop())
         await register(us, "web", "192.0.2.4")
         for server in eu.servers:
-            await wait_until(partial(addresses, eu, "web", "us", node=server), ["192.0.2.4"])
+            await eventually(partial(addresses, eu, "web", "us", node=server), equals=["192.0.2.4"])
 
 
 async def test_a_federated_datacenter_behind_nat_is_reachable(tmp_path: Path) -> None:
@@ -260,7 +261,7 @@ async def test_a_federated_datacenter_behind_nat_is_reachable(tmp_path: Path) ->
             async def address() -> str:
                 return str((await dc1.get("/v1/operator/federation"))["Links"][0]["Servers"][0]["Address"])
 
-            await wait_until(address, f"127.0.0.1:{unused_port}")
+            await eventually(address, equals=f"127.0.0.1:{unused_port}")
             await nat.stop()
             await dc1.wait_for_links({"dc2": "down"})
             await nat.start()

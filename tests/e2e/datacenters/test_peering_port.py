@@ -17,8 +17,9 @@ from node.errors import NodeError, Unreachable
 from node.multicluster.peering.connections import ImportConnection
 from node.multicluster.peering.port import listen_address
 from node.security.tls.contexts import ALPN_JOIN, ALPN_RAFT, ALPN_RPC, TlsFiles, client_context
-from tests.support.nodes.peering import clusters, generate_token, peer, wait_until
+from tests.support.nodes.peering import clusters, generate_token, peer
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 LAN, WAN, NAT = "192.0.2.1", "198.51.100.1", "203.0.113.1"
 
@@ -50,7 +51,7 @@ async def test_open_peering_ports_are_advertised_and_serve_only_peers(tmp_path: 
             async def advertised() -> list[str]:
                 return list(json.loads(base64.b64decode(await generate_token(eu, "us")))["ServerAddresses"])
 
-            await wait_until(advertised, expected)
+            await eventually(advertised, equals=expected)
             await peer(us, eu, "us", "eu", ServerExternalAddresses=expected[:1])  # no other port is dialed
             assert (await us.get("/v1/peering/eu"))["PeerServerAddresses"] == expected[:1]
 

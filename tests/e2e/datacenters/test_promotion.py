@@ -17,10 +17,9 @@ from node.multicluster.replication.promotion import Promotions
 from node.multicluster.replication.source import Source
 from raftstate.model.rows.replication import Primary
 from raftstate.state.replication_tables import is_secondary
-from tests.support.api.rpc import eventually
-from tests.support.datacenters.replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
+from tests.support.datacenters.replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.nodes.federation import federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.provider import Signer
 
 pytestmark = pytest.mark.slow
@@ -173,7 +172,7 @@ async def test_a_promotion_does_not_age_the_last_success(tmp_path):
         async def later_success():
             return (await reaches(dc3, "replicating"))["LastSuccess"] > first
 
-        await until(later_success)
+        await eventually(later_success)
         dc3.servers["server-1"].faults.block(["*.dc2"])
         await lictor(dc2, "operator federation promote")
         assert (await reaches(dc3, "failing", "dc2"))["LastSuccess"] > first

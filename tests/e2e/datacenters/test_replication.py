@@ -26,10 +26,9 @@ from tests.support.datacenters.replication import (
     lictor,
     reaches,
     responds,
-    until,
 )
 from tests.support.nodes.federation import Datacenter, Federation, federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.key_pairs import Pair
 from tests.support.trust.provider import Signer
 
@@ -329,7 +328,7 @@ async def test_a_new_secondary_with_its_own_objects_asks_before_it_replaces_them
         async def accepts_writes() -> bool:
             return (await secondary.request("PUT", "/v1/config", defaults("independent"))).status == 200
 
-        await until(accepts_writes)
+        await eventually(accepts_writes)
         assert (await primary.request("GET", "/v1/config/service-defaults/independent")).status == 404
 
 
@@ -356,9 +355,9 @@ async def test_a_primary_shares_its_acls_only_by_agreement(tmp_path: Path) -> No
         async def fails_with(text: str) -> bool:
             return text in (await fed["dc2"].get("/v1/acl/replication"))["LastErrorMessage"]
 
-        await until(lambda: fails_with("does not share its ACLs"))
+        await eventually(lambda: fails_with("does not share its ACLs"))
         await fed["dc2"].put("/v1/agent/token/replication", {"Token": "deleted"})
-        await until(lambda: fails_with("replication token does not exist in dc1"))
+        await eventually(lambda: fails_with("replication token does not exist in dc1"))
         await fed["dc2"].put("/v1/agent/token/replication", {"Token": fed["dc1"].token})
         await responds(fed["dc2"], "/v1/acl/tokens", 200, token=fed["dc1"].token)
         without_acls = fed.add("dc3", settings=PRIMARY_IS_DC1, join="dc1")

@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, is_allowed, resolves
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -35,12 +34,12 @@ def test_they_federate_without_further_steps(tmp_path: Path) -> None:
         web.join(one.home / "join.token")
         assert "replicates its ACLs and intentions from dc1" in federate(one, two)
         secondary = two.api(two.token("management"))
-        assert wait_until(lambda: secondary.get("/v1/acl/token/self").json()["Local"], PATIENCE_S)
+        wait_until(lambda: secondary.get("/v1/acl/token/self").json()["Local"])
         two.shell("lictor intentions create web api")
         web.shell(f"lictor services add web -upstream api@dc2:{port} -sidecar-port {web_sidecar}")
-        assert wait_until(lambda: is_allowed(port), PATIENCE_S)
-        assert wait_until(lambda: resolves(web, "api.service.dc2.consul"), PATIENCE_S)
-        assert wait_until(lambda: resolves(two, "web.service.dc1.consul"), PATIENCE_S)
+        wait_until(lambda: is_allowed(port))
+        wait_until(lambda: resolves(web, "api.service.dc2.consul"))
+        wait_until(lambda: resolves(two, "web.service.dc1.consul"))
 
         def status(token: str, path: str) -> int:
             return web.api(token).get(path, {"dc": "dc2"}, accepted=(403,)).status
@@ -52,7 +51,7 @@ def test_they_federate_without_further_steps(tmp_path: Path) -> None:
         assert (status(token, "/v1/catalog/services"), status(token, "/v1/kv/key")) == (200, 403)
         accessor_id = one.api(token).get("/v1/acl/token/self").json()["AccessorID"]
         primary.write("DELETE", f"/v1/acl/token/{accessor_id}")
-        assert wait_until(lambda: status(token, "/v1/catalog/services") == 403, PATIENCE_S)
+        wait_until(lambda: status(token, "/v1/catalog/services") == 403)
 
 
 def test_a_datacenter_with_intentions_keeps_them(tmp_path: Path) -> None:
@@ -62,7 +61,7 @@ def test_a_datacenter_with_intentions_keeps_them(tmp_path: Path) -> None:
         two.shell("lictor intentions create web api")
         assert "keeps its own ACLs" in federate(one, two)
         assert "web" in two.shell("lictor intentions create shop api; lictor intentions list")
-        assert wait_until(lambda: resolves(one, "consul.service.dc2.consul"), PATIENCE_S)
+        wait_until(lambda: resolves(one, "consul.service.dc2.consul"))
 
 
 def test_replication_resumes_from_a_restored_primary(tmp_path: Path) -> None:
@@ -72,11 +71,11 @@ def test_replication_resumes_from_a_restored_primary(tmp_path: Path) -> None:
         federate(one, two)
         one.shell("lictor intentions create web api; lictor snapshot save -encrypt backup.snap")
         secondary = two.api(two.token("management"))
-        assert wait_until(lambda: secondary.get("/v1/connect/intentions").json(), PATIENCE_S)
+        wait_until(lambda: secondary.get("/v1/connect/intentions").json())
         one.stop()
         one.shell("rm -r lictor")
         one.set_up_server("-restore backup.snap")
         two.shell("lictor force-leave -wan dc1")
         federate(two, one)
         one.shell("lictor intentions create shop api")
-        assert wait_until(lambda: len(secondary.get("/v1/connect/intentions").json()) == 2, PATIENCE_S)
+        wait_until(lambda: len(secondary.get("/v1/connect/intentions").json()) == 2)

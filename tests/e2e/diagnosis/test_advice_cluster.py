@@ -10,12 +10,11 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.diagnosis.advice import Advice, command_name, commands_in
 from tests.support.envoy.sidecars import ENVOY, register_sidecar, stand
 from tests.support.nodes.processes import Mesh, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -45,13 +44,13 @@ def matching(remedies: Remedies, command: str) -> list[list[str]]:
 
 def advised(remedies: Remedies, command: str) -> list[str]:
     """Wait until a command is advised, and return its words."""
-    found = wait_until(lambda: matching(remedies, command), PATIENCE_S)
+    found = wait_until(lambda: matching(remedies, command))
     assert found, remedies()
     return found[0]
 
 
 def await_gone(remedies: Remedies, command: str) -> None:
-    assert wait_until(lambda: not matching(remedies, command), PATIENCE_S), remedies()
+    wait_until(lambda: not matching(remedies, command), explain=remedies)
 
 
 def declared(mesh: Mesh) -> Any:
@@ -93,7 +92,7 @@ def test_check_and_status_give_the_same_advice(lictor: Mesh) -> None:
     warning = {"CheckID": "_node_warning:disk", "Name": "disk", "Status": "warning", "Output": "the disk is full"}
     lictor.api().put("/v1/catalog/register", {"Node": "db-1", "Address": "127.0.0.1", "Check": warning})
     remedy = "on db-1: free up disk space"
-    assert wait_until(lambda: remedy in of_status(lictor)(), PATIENCE_S)
+    wait_until(lambda: remedy in of_status(lictor)())
     assert remedy in lictor.lictor("check", may_fail=True).stdout
     lictor.api().put("/v1/catalog/deregister", {"Node": "db-1"})
 
@@ -109,10 +108,8 @@ def test_logs_shows_a_gateway_that_does_not_complete_handshakes(lictor: Mesh) ->
     )
     url = f"http://127.0.0.1:{port}/"
     with running([sys.executable, "-m", "cli", "gateway", "edge"], env=lictor.environment()) as gateway:
-        assert wait_until(
-            lambda: "responds without TLS" in lictor.lictor("why", url, may_fail=True).stdout, PATIENCE_S
-        )
-        assert wait_until(lambda: "listener web" in lictor.lictor("logs", "edge", may_fail=True).stdout, PATIENCE_S)
+        wait_until(lambda: "responds without TLS" in lictor.lictor("why", url, may_fail=True).stdout)
+        wait_until(lambda: "listener web" in lictor.lictor("logs", "edge", may_fail=True).stdout)
         gateway.send_signal(signal.SIGSTOP)
         assert "listener web" in lictor.lictor(*advised(of_why(lictor, url), "logs")).stdout
 

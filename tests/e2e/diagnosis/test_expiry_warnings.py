@@ -14,12 +14,12 @@ import jwt
 import pytest
 
 from node.server.keys import automatic_rotation
-from tests.support.api.rpc import eventually
 from tests.support.diagnosis.advice import commands_in
 from tests.support.gateways.ingress import certificate_for
 from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.peering import clusters
 from tests.support.nodes.small_mesh import poll
+from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload
 from tests.support.timing.clocks import set_day
 

@@ -20,12 +20,12 @@ from node.jobs import AgentJob, ClientJob
 from node.tasks import Tasks
 from proxy.net import jobs
 from proxy.net.jobs import Job, OnFailure, ProxyJob, Supervisor, Work
-from tests.support.api.rpc import eventually
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.nodes.in_process import whole_node
-from tests.support.nodes.peering import export, peer, wait_until
+from tests.support.nodes.peering import export, peer
 from tests.support.nodes.small_mesh import poll
+from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload, allow
 
 pytestmark = pytest.mark.slow
@@ -155,7 +155,7 @@ async def test_every_job_resumes_after_it_raises(
     async def not_started() -> list[Job]:
         return [job for job in RESTARTED if not faults.starts[job]]
 
-    await wait_until(not_started, [])
+    await eventually(not_started, equals=[])
     await asyncio.gather(*map(faults.interrupt, RESTARTED))
 
     # The call needs the agent's link and views, federation, replication and the workers.
@@ -163,7 +163,7 @@ async def test_every_job_resumes_after_it_raises(
     (upstream,) = web.runner.ports.upstreams
     await web.until_reply(upstream, "api@dc2")
     await dc1.put("/v1/session/create", {"TTL": "1s", "Checks": []})
-    await wait_until(lambda: dc1.get("/v1/session/list"), [])
+    await eventually(lambda: dc1.get("/v1/session/list"), equals=[])
     await export(eu, us=["shop"])
     await poll(lambda: dc1.get("/v1/peering/eu"), lambda row: row["StreamStatus"]["ImportedServices"] == ["shop"])
     await poll(lambda: eu.get("/v1/agent/checks"), lambda checks: checks["shop"]["Status"] == "passing")
@@ -201,9 +201,9 @@ async def test_status_names_the_jobs_that_keep_failing_until_they_recover(
         texts = [problem["Text"] for problem in status["Troubles"] if problem["Code"] == "job-failing"]
         return sorted(text.partition(",")[0] for text in texts)
 
-    await wait_until(
+    await eventually(
         findings,
-        [
+        equals=[
             "the background job node-warnings of the agent on server-1 keeps failing with PlantedBug",
             "the background job timers of the proxy of web-1 on server-1 keeps failing with PlantedBug",
         ],
@@ -218,4 +218,4 @@ async def test_status_names_the_jobs_that_keep_failing_until_they_recover(
 
     faults.always.clear()
     monkeypatch.setattr(jobs, "RECOVERY_S", 0.0)
-    await wait_until(findings, [])
+    await eventually(findings, equals=[])

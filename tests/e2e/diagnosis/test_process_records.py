@@ -6,12 +6,11 @@ import sys
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.nodes.federation import federation
 from tests.support.nodes.processes import running
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -26,9 +25,9 @@ def test_a_gateway_that_was_started_by_hand_keeps_crashing(lictor):
 
     for count in (1, 2, 3):
         with running([sys.executable, "-m", "cli", "gateway", "edge"], env=lictor.environment()) as gateway:
-            assert wait_until(lambda count=count: ready_runs() == count, PATIENCE_S)
+            wait_until(lambda count=count: ready_runs() == count)
             gateway.kill()
-    assert wait_until(lambda: "has crashed 3 times" in lictor.lictor("status").stdout, PATIENCE_S)
+    wait_until(lambda: "has crashed 3 times" in lictor.lictor("status").stdout)
 
 
 async def test_an_expelled_server_says_so(tmp_path):

@@ -16,7 +16,7 @@ import pytest
 
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
-from node.waiting import wait_until
+from node.waiting import polls
 from tests.support.nodes.cluster_steps import damage
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.promises import PATIENCE_S
@@ -50,7 +50,7 @@ def says(host: SetUpHost, command: str, *phrases: str) -> str:
         outputs.append(host.shell(f"lictor {command} || true"))
         return all(phrase in outputs[-1] for phrase in phrases)
 
-    assert wait_until(has_all, PATIENCE_S, 2.0), outputs[-1]
+    assert any(has_all() for _ in polls(PATIENCE_S, 2.0)), outputs[-1]
     return outputs[-1]
 
 

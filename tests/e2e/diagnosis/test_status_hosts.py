@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from cli.commands.setup.dns.configuration import Forwarding, for_dnsmasq
 from tests.support.nodes.federation import Datacenter, federation
-from tests.support.nodes.peering import wait_until
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -44,9 +44,9 @@ async def test_followers_that_cannot_reach_each_other(tmp_path: Path, monkeypatc
             found = await findings(datacenter, f" cannot connect to {second.node.name} at ")
             return found == [f"server {first.node.name}"]
 
-        await wait_until(block_is_reported, True)
+        await eventually(block_is_reported, equals=True)
         heal()
-        await wait_until(partial(findings, datacenter, " cannot connect to "), [])
+        await eventually(partial(findings, datacenter, " cannot connect to "), equals=[])
 
 
 async def test_lost_dns_forwarding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,6 +68,6 @@ async def test_lost_dns_forwarding(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         nodes["client-1"] = replace(nodes["client-1"], dns_port=port)
         await datacenter.start()
         lost = partial(findings, datacenter, ": the host's resolver no longer forwards")
-        await wait_until(lost, ["client-1"])
+        await eventually(lost, equals=["client-1"])
         monkeypatch.setattr(socket, "gethostbyname", forwarded)
-        await wait_until(lost, [])
+        await eventually(lost, equals=[])

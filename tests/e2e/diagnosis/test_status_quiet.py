@@ -14,13 +14,12 @@ from itertools import count
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps import picky_app
 from tests.support.diagnosis.shop import SEED
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -76,9 +75,9 @@ class Operator:
         self.add(1)
         lictor.stand("web", "web-1", upstreams="shop", host=1)
         for url in (f"http://127.0.0.1:{self.port}", f"http://{lictor.upstream('web-1', 'SHOP', host=1)}"):
-            assert wait_until(lambda url=url: get(f"{url}/cart")[0] == 200, PATIENCE_S)
+            wait_until(lambda url=url: get(f"{url}/cart")[0] == 200)
             stack.enter_context(repeating(partial(self.call, url), 0.1))
-        assert wait_until(lambda: api.get("/v1/mesh/status", {"fresh": ""}).json()["Healthy"], PATIENCE_S)
+        wait_until(lambda: api.get("/v1/mesh/status", {"fresh": ""}).json()["Healthy"])
         stack.enter_context(repeating(self.poll, 0.2))
 
     def call(self, url: str) -> None:
@@ -95,7 +94,7 @@ class Operator:
 
     def await_polls(self, number: int) -> None:
         wanted = len(self.polls) + number
-        assert wait_until(lambda: len(self.polls) >= wanted, number * PATIENCE_S)
+        wait_until(lambda: len(self.polls) >= wanted, number * PATIENCE_S)
 
     def start(self, instance: str) -> None:
         host, port = self.instances[instance]
@@ -112,7 +111,7 @@ class Operator:
             rows = self.lictor.api().get("/v1/health/connect/shop", {"passing": ""}).json()
             return {row["Service"]["Proxy"]["DestinationServiceID"] for row in rows}
 
-        assert wait_until(lambda: serving() == set(self.instances), PATIENCE_S), serving()
+        wait_until(lambda: serving() == set(self.instances), explain=serving)
 
     def add(self, host: int) -> None:
         self.instances[instance := f"shop-{next(self._numbers)}"] = host, free_ports(1)[0]
@@ -191,4 +190,4 @@ def test_ordinary_operation_never_fails_the_check(lictor: Mesh) -> None:
         assert not it.failed_calls, "the operations are graceful"
         assert not failed, f"{len(failed)} of {len(it.polls)} polls failed:\n" + "\n".join(failed)
         lictor.api().write("DELETE", "/v1/connect/intentions/exact", params={"source": "web", "destination": "shop"})
-        assert wait_until(lambda: it.polls[-1][1] == 1, PATIENCE_S), "the monitor does notice a real problem"
+        wait_until(lambda: it.polls[-1][1] == 1, explain=lambda: "the monitor does notice a real problem")

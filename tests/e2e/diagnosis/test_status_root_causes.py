@@ -14,13 +14,12 @@ import pytest
 
 from cli.api.client import Api
 from cli.local.chaos.system_faults import clock_skew_prefix
-from node.waiting import wait_until
 from tests.support.diagnosis.shop import Shop, traffic
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, mesh, need
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.system.firewall import private_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.external]
@@ -76,8 +75,8 @@ class Callers(Shop):
 
     def await_health(self) -> None:
         for url in getattr(self, "urls", ()):
-            assert wait_until(lambda url=url: get(f"{url}/cart")[0] == 200, PATIENCE_S), self.status()["Troubles"]
-        assert wait_until(lambda: self.status()["Healthy"], PATIENCE_S), self.status()["Troubles"]
+            wait_until(lambda url=url: get(f"{url}/cart")[0] == 200, explain=lambda: self.status()["Troubles"])
+        wait_until(lambda: self.status()["Healthy"], explain=lambda: self.status()["Troubles"])
 
     def allow(self, source: str) -> None:
         self.api.put("/v1/connect/intentions/exact", {"Action": "allow"}, {"source": source, "destination": "shop"})
@@ -157,7 +156,7 @@ class Callers(Shop):
         subprocess.run(["ip", "address", "add", ADDRESS, "dev", "lo"], check=True)
         self.register("shop", 0, port=self.app_port, Address=ADDRESS)
         why = {"source": "web", "destination": "shop"}
-        assert wait_until(lambda: ADDRESS in str(self.api.get("/v1/mesh/why", why).json()), PATIENCE_S)
+        wait_until(lambda: ADDRESS in str(self.api.get("/v1/mesh/why", why).json()))
         self.await_health()
         subprocess.run(["ip", "address", "delete", f"{ADDRESS}/32", "dev", "lo"], check=True)
         self.await_cause("web", "wrong-address", f"no longer has the registered address {ADDRESS}")

@@ -19,7 +19,8 @@ from tests.support.api.http_api import serving
 from tests.support.diagnosis.stand import PATIENT, Stand, stand
 from tests.support.nodes.cluster import cluster
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 __all__ = ["stand"]  # fixtures
 
@@ -164,7 +165,9 @@ async def test_the_callers_sidecar_probes_whichever_agent_is_queried(
             await second.expect("nothing", "1 of 1 instances were probed", "web", "api")
             for name in list(made.servers)[1:]:
                 await made.stop_server(name)
-            await until(lambda: not any(client.backend.contact().known_leader for client in made.clients.values()))
+            await eventually(
+                lambda: not any(client.backend.contact().known_leader for client in made.clients.values())
+            )
             assert "last known state" in await second.expect("nothing", "1 of 1 instances were probed", "web", "api")
             await app.stop()
             await first.expect("app", "api-1", "web", "api")

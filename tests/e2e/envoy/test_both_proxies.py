@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.envoy.scenarios import (
     PROXIES,
     SUBSETS,
@@ -26,6 +25,7 @@ from tests.support.envoy.scenarios import (
     write,
 )
 from tests.support.envoy.sidecars import ENVOY, GREETING, LICTOR, TIMEOUT_S, Line, call, need_envoy
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -94,20 +94,20 @@ FAR_APPLIES_ITS_RESOLVER = write(
 def connections_follow_intentions(run: Run) -> None:
     """The app speaks first, so `call` also checks that a rejected caller receives nothing."""
     addresses = {caller: run.address(caller) for caller in PROXIES}
-    assert wait_until(lambda: set(map(call, addresses.values())) == {b""}, TIMEOUT_S)
+    wait_until(lambda: set(map(call, addresses.values())) == {b""}, TIMEOUT_S)
     allow(*PROXIES)(run)
-    assert wait_until(lambda: set(map(call, addresses.values())) == {HELLO}, TIMEOUT_S)
+    wait_until(lambda: set(map(call, addresses.values())) == {HELLO}, TIMEOUT_S)
     if run.proxy == ENVOY:  # until a caller has its own filter chain, it is disconnected with the others
-        assert wait_until(lambda: f'"from-{LICTOR} #' in run.mesh.active_listeners(f"{run.upstream}-1"), TIMEOUT_S)
+        wait_until(lambda: f'"from-{LICTOR} #' in run.mesh.active_listeners(f"{run.upstream}-1"), TIMEOUT_S)
     live = {caller: run.undo.enter_context(closing(Line(address))) for caller, address in addresses.items()}
     assert {(line.hear(), line.ask()) for line in live.values()} == {(GREETING, HELLO)}
     allow(*PROXIES, "other")(run)
     allow(LICTOR, "other")(run)
-    assert wait_until(lambda: live[ENVOY].ask() == b"", TIMEOUT_S), "a connection ends with its intention"
+    wait_until(lambda: live[ENVOY].ask() == b"", TIMEOUT_S, explain=lambda: "a connection ends with its intention")
     assert call(addresses[ENVOY]) == b""
     assert (live[LICTOR].ask(), call(addresses[LICTOR])) == (HELLO, HELLO), "other callers are not affected"
     allow("other")(run)
-    assert wait_until(lambda: live[LICTOR].ask() == b"", TIMEOUT_S)
+    wait_until(lambda: live[LICTOR].ask() == b"", TIMEOUT_S)
     assert call(addresses[LICTOR]) == b""
 
 
@@ -115,16 +115,16 @@ def connections_end_with_a_revocation(run: Run) -> None:
     allow(*PROXIES)(run)
     for caller in PROXIES:
         address, key = run.address(caller), {"kind": "service", "value": f"from-{caller}"}
-        assert wait_until(lambda at=address: call(at) == HELLO, TIMEOUT_S)
+        wait_until(lambda at=address: call(at) == HELLO, TIMEOUT_S)
         with closing(Line(address)) as line:
             assert (line.hear(), line.ask()) == (GREETING, HELLO)
             run.mesh.api.put("/v1/connect/revocations", {"Kind": key["kind"], "Value": key["value"]})
             try:
-                assert wait_until(lambda line=line: line.ask() == b"", TIMEOUT_S)
-                assert wait_until(lambda at=address: call(at) == b"", TIMEOUT_S)
+                wait_until(lambda line=line: line.ask() == b"", TIMEOUT_S)
+                wait_until(lambda at=address: call(at) == b"", TIMEOUT_S)
             finally:
                 run.mesh.api.write("DELETE", "/v1/connect/revocations", params=key)
-        assert wait_until(lambda at=address: call(at) == HELLO, TIMEOUT_S)
+        wait_until(lambda at=address: call(at) == HELLO, TIMEOUT_S)
 
 
 def the_app_learns_its_caller(run: Run) -> None:
@@ -156,7 +156,7 @@ def status_names(text: str) -> Step:
         def problems() -> str:
             return "\n".join(row["Text"] for row in run.mesh.api.get("/v1/mesh/status").json()["Troubles"])
 
-        assert wait_until(lambda: text in problems(), TIMEOUT_S), problems()
+        wait_until(lambda: text in problems(), TIMEOUT_S, explain=problems)
 
     return step
 

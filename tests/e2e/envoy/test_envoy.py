@@ -12,7 +12,6 @@ from typing import Any
 import psutil
 import pytest
 
-from node.waiting import wait_until
 from raftstate.model.rows.hosts import serial_pattern
 from tests.support.apps.threads import serving
 from tests.support.envoy.sidecars import (
@@ -32,6 +31,7 @@ from tests.support.envoy.sidecars import (
 )
 from tests.support.envoy.workloads import streaming
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +71,7 @@ def test_a_caller_that_half_closes_still_gets_a_response(stage: Mesh, caller: st
             except ConnectionError:
                 return b""
 
-        assert wait_until(lambda: answer(10) == b"10\n", TIMEOUT_S)
+        wait_until(lambda: answer(10) == b"10\n", TIMEOUT_S)
         assert [answer(size) for size in (1, 1_000_000, 5)] == [b"1\n", b"1000000\n", b"5\n"]
 
 
@@ -81,11 +81,11 @@ def test_added_instances_receive_calls_and_removed_ones_do_not(stage: Mesh) -> N
         stand(stage, ENVOY, "store", first)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         address = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
         stand(stage, LICTOR, "store", second, host=1)
-        assert wait_until(lambda: call(address) == b"two hello\n", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"two hello\n", TIMEOUT_S)
         stage.end_background("store-1")
-        assert wait_until(lambda: {call(address) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
+        wait_until(lambda: {call(address) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
 
 
 def test_ca_rotation_loses_no_call(stage: Mesh) -> None:
@@ -94,7 +94,7 @@ def test_ca_rotation_loses_no_call(stage: Mesh) -> None:
         stand(stage, ENVOY, "store", port, host=1)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         address = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
 
         def serials() -> set[str]:
             """The serial numbers of what the Envoys show and trust."""
@@ -112,7 +112,7 @@ def test_ca_rotation_loses_no_call(stage: Mesh) -> None:
             # Both leaves are new, and the old root is trusted beside the new one.
             return len(serials() - before) >= 3
 
-        assert wait_until(rotated, 3 * TIMEOUT_S)
+        wait_until(rotated, 3 * TIMEOUT_S)
         answers.update(call(address) for _ in range(5))
         assert answers == {b"one hello\n"}
         live.close()
@@ -148,7 +148,7 @@ def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh
             return False
 
         for serial in (leaf["SerialNumber"], serial_pattern(leaf["SerialNumber"])):  # one leaf, then its host's
-            assert wait_until(accepted, TIMEOUT_S)
+            wait_until(accepted, TIMEOUT_S)
             with connect(public) as live:
                 assert asks(live)
                 stage.lictor("identity", "revoke", "-serial", serial, host=0, quiet=True)
@@ -162,8 +162,8 @@ def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh
                         # It may hear the greeting: the handshake goes by the service, the serial by the first byte.
                         return all(asks(other) in (b"", GREETING) for _ in range(2)) and not asks(other)
 
-                assert wait_until(refused, TIMEOUT_S)
-                assert wait_until(lambda: asks(live) == b"", TIMEOUT_S)
+                wait_until(refused, TIMEOUT_S)
+                wait_until(lambda: asks(live) == b"", TIMEOUT_S)
             stage.lictor("identity", "restore", "-serial", serial, host=0, quiet=True)
         # No key is in a file of the sidecar's, nor shown to whoever may read its admin endpoint.
         home = stage.directory / "store-1"
@@ -177,7 +177,7 @@ def test_an_agent_restart_does_not_disrupt_envoy(stage: Mesh) -> None:
         stand(stage, ENVOY, "store", port)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         address = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
         live = Line(address)
         assert live.hear() == GREETING
         stage.cluster("kill", "client-1")
@@ -185,26 +185,28 @@ def test_an_agent_restart_does_not_disrupt_envoy(stage: Mesh) -> None:
         assert call(address) == b"one hello\n"
         stage.cluster("start", "client-1")
         # Both follow the new agent, which takes their sidecars for passing.
-        assert wait_until(lambda: streaming(stage) == {"shop-1", "store-1"}, TIMEOUT_S)
+        wait_until(lambda: streaming(stage) == {"shop-1", "store-1"}, TIMEOUT_S)
         assert live.ask() == b"one hello\n"
         forbid(stage, "shop", "store")
-        assert wait_until(lambda: call(address) == b"", TIMEOUT_S), "it is followed again"
-        assert wait_until(lambda: live.ask() == b"", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"", TIMEOUT_S, explain=lambda: "it is followed again")
+        wait_until(lambda: live.ask() == b"", TIMEOUT_S)
         live.close()
 
 
 def test_a_paused_envoy_fails_its_check_until_it_resumes(stage: Mesh) -> None:
     with echo() as port:
         stand(stage, ENVOY, "store", port)
-        assert wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
+        wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
         command = next(one for one in stage.backgrounds if one.name == "store-1")
         (envoy,) = psutil.Process(command.process.pid).children()
         envoy.suspend()
         try:
-            assert wait_until(lambda: streaming(stage) == set(), TIMEOUT_S), "a stopped Envoy answers no ping"
+            wait_until(
+                lambda: streaming(stage) == set(), TIMEOUT_S, explain=lambda: "a stopped Envoy answers no ping"
+            )
         finally:
             envoy.resume()
-        assert wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
+        wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
 
 
 def test_calls_prefer_the_nearest_instance_and_obey_configured_limits(stage: Mesh) -> None:
@@ -225,7 +227,7 @@ def test_calls_prefer_the_nearest_instance_and_obey_configured_limits(stage: Mes
             (stage.directory / "shop-1").mkdir(exist_ok=True)
             stage.sidecar("shop-1", 0, ["envoy", "-sidecar-for", "shop-1", "-upstreams", "store"], {})
             address = upstream(stage, "shop-1", "store")
-            assert wait_until(lambda: {call(address) for _ in range(6)} == {b"near hello\n"}, TIMEOUT_S)
+            wait_until(lambda: {call(address) for _ in range(6)} == {b"near hello\n"}, TIMEOUT_S)
             live: list[Line] = []
 
             def two_at_a_time() -> bool:
@@ -238,14 +240,14 @@ def test_calls_prefer_the_nearest_instance_and_obey_configured_limits(stage: Mes
                     live.append(line)
                 return True
 
-            assert wait_until(two_at_a_time, TIMEOUT_S)
+            wait_until(two_at_a_time, TIMEOUT_S)
             assert [call(address) for _ in range(5)] == [b""] * 5, "a third connection at a time is one too many"
             live.pop().close()
-            assert wait_until(lambda: call(address) == b"near hello\n", TIMEOUT_S)
+            wait_until(lambda: call(address) == b"near hello\n", TIMEOUT_S)
             live.pop().close()
-            assert wait_until(lambda: call(address) == b"near hello\n", TIMEOUT_S)
+            wait_until(lambda: call(address) == b"near hello\n", TIMEOUT_S)
             stage.end_background("store-1")
-            assert wait_until(lambda: {call(address) for _ in range(6)} == {b"far hello\n"}, TIMEOUT_S)
+            wait_until(lambda: {call(address) for _ in range(6)} == {b"far hello\n"}, TIMEOUT_S)
     finally:
         stage.api().write("DELETE", "/v1/config/service-resolver/store")
         stage.api().write("DELETE", "/v1/config/service-defaults/shop")

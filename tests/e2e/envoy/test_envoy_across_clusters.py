@@ -9,7 +9,6 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.support.api.rpc import eventually
 from tests.support.datacenters.status import advised, lictor
 from tests.support.envoy.across_clusters import EnvoyWorkload, live, set_sources
 from tests.support.envoy.sidecars import need_envoy
@@ -17,6 +16,7 @@ from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import federation
 from tests.support.nodes.peering import export, peer
 from tests.support.nodes.small_mesh import poll
+from tests.support.promises import eventually
 from tests.support.sidecars.agentless import Handler
 from tests.support.sidecars.linked_mesh import Workload, allow
 

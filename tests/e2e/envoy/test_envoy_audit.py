@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import (
     ENVOY,
@@ -23,6 +22,7 @@ from tests.support.envoy.sidecars import (
     upstream,
 )
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -55,10 +55,12 @@ def test_audit_mode_for_requests(stage: Mesh, caller: str) -> None:
         stand(stage, ENVOY, store, port)
         instance = stand(stage, caller, shop, 0, "-upstreams", store)
         address = upstream(stage, instance, store)
-        assert wait_until(lambda: mode(stage, store) == "audit", TIMEOUT_S)
-        assert wait_until(lambda: http_call(address, "GET", "/a")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: mode(stage, store) == "audit", TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/a")[0] == 200, TIMEOUT_S)
         assert [http_call(address, "GET", "/b?secret=1")[0] for _ in range(3)] == [200] * 3
-        assert wait_until(lambda: pair(stage, shop, store).get("Audited") == 3, TIMEOUT_S), pair(stage, shop, store)
+        wait_until(
+            lambda: pair(stage, shop, store).get("Audited") == 3, TIMEOUT_S, explain=lambda: pair(stage, shop, store)
+        )
         found = pair(stage, shop, store)
         assert found["Refusals"] == 0
         expected = f"The intention from {shop} to {store} has no permission that allows GET /b."
@@ -66,9 +68,9 @@ def test_audit_mode_for_requests(stage: Mesh, caller: str) -> None:
         assert found["AuditedBy"]["IntentionID"]
 
         take(stage, store, "enforce", "http")
-        assert wait_until(lambda: http_call(address, "GET", "/b")[0] == 403, TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/b")[0] == 403, TIMEOUT_S)
         assert http_call(address, "GET", "/a")[0] == 200
-        assert wait_until(lambda: pair(stage, shop, store)["Refusals"] > 0, TIMEOUT_S)
+        wait_until(lambda: pair(stage, shop, store)["Refusals"] > 0, TIMEOUT_S)
         assert pair(stage, shop, store)["RefusedBy"]["Text"] == expected
         assert mode(stage, store) == "enforce"
 
@@ -81,19 +83,23 @@ def test_audit_mode_for_connections(stage: Mesh, caller: str) -> None:
         stand(stage, ENVOY, vault, port)
         instance = stand(stage, caller, till, 0, "-upstreams", vault)
         address = upstream(stage, instance, vault)
-        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
         line = lines.enter_context(closing(Line(address)))
         line.hear()
         assert line.ask() == b"one hello\n"
-        assert wait_until(lambda: pair(stage, till, vault).get("Audited", 0) >= 2, TIMEOUT_S), "one is still open"
+        wait_until(
+            lambda: pair(stage, till, vault).get("Audited", 0) >= 2, TIMEOUT_S, explain=lambda: "one is still open"
+        )
         reason = f"No intention covers calls from {till} to {vault}, and the default is to deny."
         assert pair(stage, till, vault)["AuditedBy"]["Text"] == reason
         take(stage, vault, "enforce")
-        assert wait_until(lambda: line.ask() == b"", TIMEOUT_S), "what the intentions deny ends with the mode"
-        assert wait_until(lambda: call(address) == b"", TIMEOUT_S)
-        assert wait_until(lambda: pair(stage, till, vault)["Refusals"] > 0, TIMEOUT_S)
+        wait_until(
+            lambda: line.ask() == b"", TIMEOUT_S, explain=lambda: "what the intentions deny ends with the mode"
+        )
+        wait_until(lambda: call(address) == b"", TIMEOUT_S)
+        wait_until(lambda: pair(stage, till, vault)["Refusals"] > 0, TIMEOUT_S)
         assert pair(stage, till, vault)["RefusedBy"]["Text"] == reason
         refused = pair(stage, till, vault)["Refusals"]
         assert [call(address) for _ in range(3)] == [b""] * 3
-        assert wait_until(lambda: pair(stage, till, vault)["Refusals"] >= refused + 3, TIMEOUT_S)
+        wait_until(lambda: pair(stage, till, vault)["Refusals"] >= refused + 3, TIMEOUT_S)
         assert pair(stage, till, vault)["Refusals"] == refused + 3, "one side alone counts them"

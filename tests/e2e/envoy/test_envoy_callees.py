@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.envoy.calls import Busy, untouched
 from tests.support.envoy.sidecars import (
     ENVOY,
@@ -25,7 +24,7 @@ from tests.support.envoy.sidecars import (
 )
 from tests.support.envoy.workloads import busy, streaming
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import Since
+from tests.support.promises import Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +47,7 @@ def split(lines: list[Busy]) -> tuple[list[Busy], list[Busy]]:
     """Return the connections that instance one answers, and those that two does."""
     named: dict[bytes, list[Busy]] = {b"one": [], b"two": []}
     for line in lines:
-        assert wait_until(lambda at=line: at.answered_by, TIMEOUT_S)
+        wait_until(lambda at=line: at.answered_by, TIMEOUT_S)
         named[line.answered_by].append(line)
     assert all(named.values()), "instances are balanced"
     return named[b"one"], named[b"two"]
@@ -74,22 +73,22 @@ def test_only_calls_to_a_revoked_instance_are_closed(
         stand(stage, kind, "store", second, host=1)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         store = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: {call(store) for _ in range(4)} == {b"one hello\n", b"two hello\n"}, TIMEOUT_S)
+        wait_until(lambda: {call(store) for _ in range(4)} == {b"one hello\n", b"two hello\n"}, TIMEOUT_S)
         with busy(*[store] * 12) as lines:
             ones, twos = split(lines)
             since = Since()
             withdraw(stage)
-            assert wait_until(lambda: all(one.ended_at for one in ones), TIMEOUT_S), "calls to it go on"
+            wait_until(lambda: all(one.ended_at for one in ones), TIMEOUT_S, explain=lambda: "calls to it go on")
             took = since.took(PROMPT_S, "the withdrawal", at=max(one.ended_at for one in ones))
             print(f"{kind} {withdraw.__name__}: ended after {took:.3f} s")
             # The callee may have ended them before the caller's Envoy knew: a call may yet come to it, in vain.
             # A sidecar that was deregistered on its own registers again within seconds.
             allowed = {b"one hello\n", b"two hello\n"} if withdraw is deregister else {b"two hello\n"}
-            assert wait_until(lambda: {call(store) for _ in range(6)} <= allowed, TIMEOUT_S)
+            wait_until(lambda: {call(store) for _ in range(6)} <= allowed, TIMEOUT_S)
             untouched(stage, "shop-1", *twos)
         if withdraw is revoke_it:
             restore(stage, "store-1")
-            assert wait_until(lambda: b"one hello\n" in {call(store) for _ in range(4)}, TIMEOUT_S)
+            wait_until(lambda: b"one hello\n" in {call(store) for _ in range(4)}, TIMEOUT_S)
 
 
 @pytest.mark.usefixtures("without_draining")
@@ -102,18 +101,18 @@ def test_a_restarted_agent_still_closes_only_the_calls_to_one_instance(stage: Me
         stage.sidecar("store-3", 1, ["-service-id", "store-3"], {})
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         store = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: {call(store) for _ in range(4)} == {b"one hello\n", b"two hello\n"}, TIMEOUT_S)
+        wait_until(lambda: {call(store) for _ in range(4)} == {b"one hello\n", b"two hello\n"}, TIMEOUT_S)
         with busy(*[store] * 12) as lines:
             ones, twos = split(lines)
             stage.cluster("kill", "client-1")
             untouched(stage, "shop-1", *lines)
             assert call(store) != b""
             stage.cluster("start", "client-1")
-            assert wait_until(lambda: "shop-1" in streaming(stage), TIMEOUT_S)
+            wait_until(lambda: "shop-1" in streaming(stage), TIMEOUT_S)
             untouched(stage, "shop-1", *lines)
             since = Since()
             stage.api(1).put("/v1/agent/service/deregister/store-2")
-            assert wait_until(lambda: all(one.ended_at for one in ones), TIMEOUT_S), "calls to it go on"
+            wait_until(lambda: all(one.ended_at for one in ones), TIMEOUT_S, explain=lambda: "calls to it go on")
             since.took(PROMPT_S, "the withdrawal", at=max(one.ended_at for one in ones))
             untouched(stage, "shop-1", *twos)
 
@@ -126,7 +125,7 @@ def test_no_call_is_lost_to_an_unreachable_instance(stage: Mesh) -> None:
         stand(stage, LICTOR, "store", port, host=1)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         store = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: call(store) == b"two hello\n", TIMEOUT_S)
+        wait_until(lambda: call(store) == b"two hello\n", TIMEOUT_S)
 
         def is_ejected_after_calls(dead: int) -> bool:
             assert [call(store) for _ in range(4)] == [b"two hello\n"] * 4
@@ -139,5 +138,7 @@ def test_no_call_is_lost_to_an_unreachable_instance(stage: Mesh) -> None:
                 dead = nobody.getsockname()[1]
                 row = {"ID": "store-9-sidecar-proxy", "Name": "store-sidecar-proxy", "Kind": "connect-proxy"}
                 stage.api().put("/v1/agent/service/register", {**row, "Port": dead, "Proxy": proxy})
-                assert wait_until(lambda at=dead: is_ejected_after_calls(at), TIMEOUT_S), "it is tried, and ejected"
+                wait_until(
+                    lambda at=dead: is_ejected_after_calls(at), TIMEOUT_S, explain=lambda: "it is tried, and ejected"
+                )
             untouched(stage, "shop-1", *lines)

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import (
     ENVOY,
@@ -27,6 +26,7 @@ from tests.support.envoy.sidecars import (
     upstream,
 )
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ def test_no_call_is_lost_when_an_upstream_switches_to_another_service(stage: Mes
         good = (
             (lambda: call(address) != b"") if protocol == "tcp" else lambda: http_call(address, "GET", "/")[0] == 200
         )
-        assert wait_until(good, TIMEOUT_S)
+        wait_until(good, TIMEOUT_S)
 
         def load() -> None:
             while not stop.wait(0.01):
@@ -70,7 +70,7 @@ def test_no_call_is_lost_when_an_upstream_switches_to_another_service(stage: Mes
             for flip in range(FLIPS):
                 before = sum(answers.values())
                 redirect(stage, "store", ("green", "blue")[flip % 2])
-                assert wait_until(lambda n=before: sum(answers.values()) > n + 20, TIMEOUT_S)
+                wait_until(lambda n=before: sum(answers.values()) > n + 20, TIMEOUT_S)
                 time.sleep(0.2)
         finally:
             stop.set()
@@ -103,17 +103,17 @@ def test_configuration_that_envoy_rejects_is_reported_until_it_is_accepted(stage
         port = taken.getsockname()[1]
         register_sidecar(stage, "shop", "store", port)
         stand(stage, ENVOY, "shop", 0)
-        assert wait_until(lambda: check()[0] == "warning", TIMEOUT_S), check()
+        wait_until(lambda: check()[0] == "warning", TIMEOUT_S, explain=check)
         assert "Listener upstream:store" in check()[1], check()
         assert str(port) in check()[1], "with Envoy's words"
         dump = envoy_admin(stage, "shop-1", "config_dump?include_eds")
         assert "BEGIN CERTIFICATE" in dump or "inline_bytes" in dump, "it has its secrets"
         assert "PRIVATE KEY" not in dump
         assert base64.b64encode(b"-----BEGIN PRIVATE").decode()[:20] not in dump
-        assert wait_until(lambda: problems() == [("upstream/shop/store", 0)], TIMEOUT_S), problems()
+        wait_until(lambda: problems() == [("upstream/shop/store", 0)], TIMEOUT_S, explain=problems)
         assert not stage.api(1).get("/v1/mesh/status").json()["Healthy"]
         assert (why()["Cause"], "Listener upstream:store" in why()["Text"]) == ("upstream", True), why()
         taken.close()
-        assert wait_until(lambda: check()[0] == "passing", TIMEOUT_S), check()
+        wait_until(lambda: check()[0] == "passing", TIMEOUT_S, explain=check)
         assert call(f"127.0.0.1:{port}") == b"one hello\n"
-        assert wait_until(lambda: not problems() and why()["Cause"] == "nothing", TIMEOUT_S), why()
+        wait_until(lambda: not problems() and why()["Cause"] == "nothing", TIMEOUT_S, explain=why)

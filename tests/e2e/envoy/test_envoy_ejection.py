@@ -7,10 +7,10 @@ from http.server import ThreadingHTTPServer
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, allow, envoy_admin, http_call, stand, upstream
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -43,9 +43,9 @@ def test_only_a_dead_application_causes_a_failover(stage: Mesh, kind: str) -> No
             stand(stage, kind, main, port)
             stand(stage, ENVOY, caller, 0, "-upstreams", main)
             address = upstream(stage, f"{caller}-1", main)
-            assert wait_until(lambda: http_call(address, "GET", "/200") == (200, "main"), TIMEOUT_S)
+            wait_until(lambda: http_call(address, "GET", "/200") == (200, "main"), TIMEOUT_S)
             for status in (500, 502, 503, 504):
                 assert {http_call(address, "GET", f"/{status}") for _ in range(30)} == {(status, "main")}
             assert "failed_outlier_check" not in envoy_admin(stage, f"{caller}-1", "clusters")
-        assert wait_until(lambda: http_call(address, "GET", "/200") == (200, "standby"), TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/200") == (200, "standby"), TIMEOUT_S)
         assert "failed_outlier_check" in envoy_admin(stage, f"{caller}-1", "clusters")

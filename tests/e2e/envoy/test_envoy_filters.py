@@ -17,14 +17,13 @@ import h2.events
 import pytest
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.envoy.permissions import ALL, ISSUED, SIGNER, Caller, Headers, Sidecars, rules
 from tests.support.envoy.permissions import App as Http1App
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +69,7 @@ class Site:
                 meanwhile()
             return self.caller.admitted(("GET", marker, ()))
 
-        assert wait_until(applied, PATIENCE_S)
+        wait_until(applied)
 
     def send_http2(self, headers: Headers, trailers: Headers) -> Sequence[str]:
         """Send a request with trailers, and return the names that reach the app."""

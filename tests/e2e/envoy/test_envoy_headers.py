@@ -9,11 +9,11 @@ from collections import Counter
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_call, stand, upstream
 from tests.support.envoy.workloads import Stranger
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def test_a_caller_cannot_control_envoy_with_headers(stage: Mesh, kind: str) -> N
         stand(stage, ENVOY, "site", port, "-protocol", "http")
         stand(stage, kind, "shop", 0, "-upstreams", "site")
         address = upstream(stage, "shop-1", "site")
-        assert wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
         host, _, number = address.partition(":")
         connection = http.client.HTTPConnection(host, int(number), timeout=TIMEOUT_S)
         connection.request("GET", "/fail", headers=STEERING)

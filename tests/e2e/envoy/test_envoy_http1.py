@@ -12,12 +12,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -74,9 +73,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, int
             programs.enter_context(running(*LICTOR, *command, log=home / f"{name}.log"))
         typed(agent, LICTOR, "intentions", "create", "shop", "site")
         found = ("127.0.0.1", bind)
-        assert wait_until(lambda: b" 200 " in ask(found, "GET / HTTP/1.1"), PATIENCE_S), (
-            home / "shop.log"
-        ).read_text()
+        wait_until(lambda: b" 200 " in ask(found, "GET / HTTP/1.1"), explain=(home / "shop.log").read_text)
         yield found
 
 

@@ -13,13 +13,12 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.gateways.ingress import Mirror
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 from tests.support.trust.provider import Signer
 
 pytestmark = pytest.mark.slow
@@ -123,7 +122,7 @@ def sidecar(
         tls.load_cert_chain(home / "web.pem")
         command = (*LICTOR, "connect", kind, "-http-addr", agent, "-sidecar-for", "site")
         with running(*command, log=home / "sidecar.out"):
-            assert wait_until(lambda: send(authorization=f"Bearer {token()}")[0] == 200, PATIENCE_S)
+            wait_until(lambda: send(authorization=f"Bearer {token()}")[0] == 200)
             yield send
 
 

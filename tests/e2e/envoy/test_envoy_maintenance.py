@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -38,14 +37,14 @@ def test_the_agent_ends_a_drains_maintenance_mode_but_not_an_operators(tmp_path:
             return bool(check.get("Output", "").startswith("the sidecar is connected"))
 
         with running(*LICTOR, "connect", "envoy", *flags, log=tmp_path / "envoy.out"):
-            assert wait_until(is_connected, PATIENCE_S)
+            wait_until(is_connected)
             enable_maintenance(ENVOY_DRAIN_REASON)  # the command leaves this in place, as if it were killed
-        assert wait_until(lambda: not in_maintenance(), PATIENCE_S)
+        wait_until(lambda: not in_maintenance())
 
         # The agent may have been down when Envoy exited.
         for reason, remains in ((ENVOY_DRAIN_REASON, False), ("disk replacement", True)):
-            assert wait_until(lambda: not is_connected(), PATIENCE_S)
+            wait_until(lambda: not is_connected())
             enable_maintenance(reason)
             with running(*LICTOR, "connect", "proxy", *flags, log=tmp_path / f"proxy-{remains}.out"):
-                assert wait_until(is_connected, PATIENCE_S)
+                wait_until(is_connected)
                 assert in_maintenance() is remains

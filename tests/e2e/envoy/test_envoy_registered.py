@@ -11,11 +11,10 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -65,18 +64,18 @@ def test_a_registered_sidecar_outlives_its_envoy(tmp_path: Path) -> None:
         for turn in ("first", "second"):
             log = tmp_path / f"{turn}.log"
             with running(*LICTOR, "connect", "envoy", "-http-addr", agent, "-sidecar-for", "web", log=log):
-                assert wait_until(lambda log=log: "is ready" in log.read_text(), PATIENCE_S), log.read_text()
+                wait_until(lambda log=log: "is ready" in log.read_text(), explain=log.read_text)
                 assert f"db -> localhost:{bind}" in log.read_text()
                 assert set(statuses().values()) == {"passing"}
                 assert registration() == before
                 with running(
                     sys.executable, "-m", "http.server", str(app_port), "-d", str(pages), log=tmp_path / "app"
                 ):
-                    assert wait_until(lambda: status(f"127.0.0.1:{shown}/health?a=b") == 200, PATIENCE_S)
+                    wait_until(lambda: status(f"127.0.0.1:{shown}/health?a=b") == 200)
                     assert [status(f"127.0.0.1:{shown}{path}") for path in ("/", "/health/", "//health")] == [404] * 3
             assert registration() == before
             assert status(f"127.0.0.1:{shown}/health") == 0
-            assert wait_until(lambda: "critical" in statuses().values(), PATIENCE_S), statuses()
+            wait_until(lambda: "critical" in statuses().values(), explain=statuses)
             assert not [name for name in statuses() if "maintenance" in name]
 
 
@@ -99,9 +98,9 @@ def test_envoy_metrics_and_access_logs_follow_proxy_defaults(tmp_path: Path) -> 
         log = tmp_path / "envoy.log"
         flags = ("-http-addr", agent, "-grpc-addr", by_name, "-proxy-id", "web-sidecar-proxy")
         with running(*LICTOR, "connect", "envoy", *flags, log=log):
-            assert wait_until(lambda: "is ready" in log.read_text(), PATIENCE_S), log.read_text()
+            wait_until(lambda: "is ready" in log.read_text(), explain=log.read_text)
             with urllib.request.urlopen(f"http://127.0.0.1:{figures}/metrics") as page:
                 assert b"envoy_server_live" in page.read()
             with pytest.raises(urllib.error.HTTPError):  # there is no db
                 urllib.request.urlopen(f"http://127.0.0.1:{bind}/orders?key=secret")
-            assert wait_until(lambda: '"path":"/orders"' in log.read_text(), PATIENCE_S), log.read_text()
+            wait_until(lambda: '"path":"/orders"' in log.read_text(), explain=log.read_text)

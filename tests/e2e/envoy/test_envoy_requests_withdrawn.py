@@ -6,7 +6,6 @@ from http.server import ThreadingHTTPServer
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.envoy.calls import Stream, chains, ends, stat, untouched
 from tests.support.envoy.sidecars import (
@@ -22,7 +21,7 @@ from tests.support.envoy.sidecars import (
 )
 from tests.support.envoy.workloads import StreamingApp
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import Since
+from tests.support.promises import Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +33,7 @@ def told_apart(mesh: Mesh, envoy: str, *addresses: str) -> None:
         answers = [http_call(address, "GET", "/b")[0] for address in addresses]
         return answers == [200] * len(answers) and not stat(mesh, envoy, "http.inbound_shared.downstream_cx_active")
 
-    assert wait_until(left, TIMEOUT_S)
+    wait_until(left, TIMEOUT_S)
 
 
 def test_revoking_a_permission_aborts_only_the_requests_that_it_allowed(stage: Mesh) -> None:
@@ -50,13 +49,13 @@ def test_revoking_a_permission_aborts_only_the_requests_that_it_allowed(stage: M
             permit(source, "/a", "/b")
         shop, till = (upstream(stage, f"{source}-1", "site") for source in ("shop", "till"))
         for address in (shop, till):
-            assert wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
-        assert wait_until(lambda: {"shop:shop-1", "till:till-1"} <= chains(stage, "site-2"), TIMEOUT_S)
+            wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: {"shop:shop-1", "till:till-1"} <= chains(stage, "site-2"), TIMEOUT_S)
         told_apart(stage, "site-2", shop, till)
         ours, theirs = Stream(shop, "/b/stream"), Stream(till, "/b/stream")
         try:
             permit("shop", "/a", "/b", "/c")
-            assert wait_until(lambda: http_call(shop, "GET", "/c")[0] == 200, TIMEOUT_S)
+            wait_until(lambda: http_call(shop, "GET", "/c")[0] == 200, TIMEOUT_S)
             untouched(stage, "site-2", ours, theirs)
             since = Since()
             permit("shop", "/a")
@@ -79,14 +78,16 @@ def test_in_flight_requests_to_a_revoked_instance_are_aborted(stage: Mesh) -> No
         stand(stage, ENVOY, "shop", 0, "-upstreams", "site,news")
         site, news = (upstream(stage, "shop-1", name) for name in ("site", "news"))
         for address in (site, news):
-            assert wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
+            wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
         ours, theirs = Stream(site, "/stream"), Stream(news, "/stream")
         try:
             stand(stage, ENVOY, "site", port, "-protocol", "http", host=1)
             since = Since()
             revoke(stage, "site-1")
             ends(ours, since)
-            assert wait_until(lambda: http_call(site, "GET", "/b")[0] == 200, TIMEOUT_S), "the other one answers"
+            wait_until(
+                lambda: http_call(site, "GET", "/b")[0] == 200, TIMEOUT_S, explain=lambda: "the other one answers"
+            )
             untouched(stage, "shop-1", theirs)
         finally:
             ours.close()
@@ -107,7 +108,7 @@ def test_in_flight_requests_at_a_deregistered_instance_are_aborted(stage: Mesh, 
         stand(stage, ENVOY, "shop", 0, "-upstreams", "site,news")
         site, news = (upstream(stage, "shop-1", name) for name in ("site", "news"))
         for address in (site, news):
-            assert wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
+            wait_until(lambda at=address: http_call(at, "GET", "/b")[0] == 200, TIMEOUT_S)
         ours, theirs = Stream(site, "/stream"), Stream(news, "/stream")
         try:
             since = Since()

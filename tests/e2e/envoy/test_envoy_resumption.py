@@ -15,7 +15,8 @@ import msgspec
 from benchmarks.proxy import data_plane_envoy as envoy
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.processes import a_free_port
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 
 
 @contextmanager
@@ -53,11 +54,11 @@ async def test_a_sidecar_resumes_sessions_issued_by_envoy(tmp_path: Path) -> Non
         tickets = ("disable_stateless_session_resumption", "disable_stateful_session_resumption")
         with running(tmp_path, config, tickets):
             server = await mesh.member("backend", "backend-1", port=app.port)  # for its endpoint alone
-            await until(lambda: _listens(port))
+            await eventually(lambda: _listens(port))
             await client.route("backend", msgspec.structs.replace(server.endpoint, port=port))
             for _ in range(12):
                 assert await client.ask() == b"hi\n"
-                await until(lambda: not client.sidecar.context.pool._non_mux)
+                await eventually(lambda: not client.sidecar.context.pool._non_mux)
         assert handshakes(client, "outbound") == {"no": 2, "yes": 10}
 
 
@@ -68,13 +69,13 @@ async def test_envoy_resumes_sessions_issued_by_a_sidecar(tmp_path: Path) -> Non
         port = a_free_port()
         config = envoy.outbound(mesh.ca, port, server.ports.public_port, "tcp")
         with running(tmp_path, config, ("max_session_keys",)):
-            await until(lambda: _listens(port))
+            await eventually(lambda: _listens(port))
             for _ in range(12):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
                 writer.write(b"hi\n")
                 assert await asyncio.wait_for(reader.readline(), 10) == b"hi\n"
                 await hang_up(writer)
-                await until(lambda: not server.sidecar._inbound.live.all)
+                await eventually(lambda: not server.sidecar._inbound.live.all)
         counts = handshakes(server, "inbound")
         assert counts["yes"] >= 10
         assert counts["no"] <= 3  # the check whether it listens was a call, too

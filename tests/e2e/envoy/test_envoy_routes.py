@@ -14,7 +14,6 @@ import pytest
 from cli.commands.connect.envoy import find_binary
 from node.api.envoy.plan import http_match
 from node.api.envoy.types import address, typed
-from node.waiting import wait_until
 from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
@@ -22,7 +21,7 @@ from raftstate.model.proxy.plan import Match, QueryCondition
 from raftstate.model.rows.intention import HeaderMatch
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 KINDS = (
     {"exact": "user"},
@@ -94,7 +93,7 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     command = [find_binary(""), "-c", str(config), "--use-dynamic-base-id", "--concurrency", "1", "-l", "error"]
     with subprocess.Popen(command) as process:
         try:
-            assert wait_until(lambda: _is_up(port), PATIENCE_S)
+            wait_until(lambda: _is_up(port))
             yield port
         finally:
             process.terminate()

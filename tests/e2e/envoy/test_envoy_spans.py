@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -76,8 +75,8 @@ def test_spans_reach_the_collector(
         typed(agent, LICTOR, "services", "register", str(tmp_path / "web.json"))
         log = tmp_path / "envoy.log"
         with running(*LICTOR, "connect", "envoy", "-http-addr", agent, "-sidecar-for", "web", log=log):
-            assert wait_until(lambda: "is ready" in log.read_text(), PATIENCE_S), log.read_text()
+            wait_until(lambda: "is ready" in log.read_text(), explain=log.read_text)
             request = urllib.request.Request(f"http://127.0.0.1:{bind}/orders", headers=headers)
             with pytest.raises(urllib.error.HTTPError):  # there is no db
                 urllib.request.urlopen(request)
-            assert wait_until(lambda: any(b"/orders" in one for one in spans), PATIENCE_S), log.read_text()
+            wait_until(lambda: any(b"/orders" in one for one in spans), explain=log.read_text)

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from proxy.telemetry.upstream import POOLED_S
 from tests.support.apps.threads import QuietHandler, serving
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, stand, upstream
 from tests.support.nodes.processes import Mesh, running
 from tests.support.ports import free_ports
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -70,8 +70,8 @@ def test_a_failing_service_behind_envoy_is_reported_by_its_callers(stage: Mesh) 
             return {item["ID"] for item in objects if item["State"] == "failing"}
 
         expected = {"service/store", "http-route/store", "upstream/shop/store"}
-        assert wait_until(lambda: failing_after_calls() == expected, TIMEOUT_S), failing_after_calls()
-        assert wait_until(lambda: len(pairs_after_calls(500)) == 3, TIMEOUT_S)
+        wait_until(lambda: failing_after_calls() == expected, TIMEOUT_S, explain=failing_after_calls)
+        wait_until(lambda: len(pairs_after_calls(500)) == 3, TIMEOUT_S)
         pairs = pairs_after_calls(500)
         assert (pairs["edge", "blog"]["Errors"], pairs["shop", "store"]["FailureReason"]) == (0, "server-error")
         reporting = {row["Service"]: row["ReportsCalls"] for row in api.get("/v1/mesh/traffic").json()["Sidecars"]}
@@ -81,7 +81,7 @@ def test_a_failing_service_behind_envoy_is_reported_by_its_callers(stage: Mesh) 
             pair = pairs_after_calls(200)["edge", "store"]
             return pair["CallsPerSecond"] > 0 == pair["ErrorsPerSecond"]
 
-        assert wait_until(has_recovered, TIMEOUT_S)
+        wait_until(has_recovered, TIMEOUT_S)
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
@@ -95,7 +95,7 @@ def test_calls_that_fail_between_two_envoys_are_reported(stage: Mesh, protocol: 
         stand(stage, ENVOY, service, port)
         stand(stage, ENVOY, caller, 0, "-upstreams", service)
         address = upstream(stage, f"{caller}-1", service)
-        assert wait_until(lambda: http_call(address, "GET", "/200")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/200")[0] == 200, TIMEOUT_S)
 
         def start_response(path: str, delay_s: float = 0.0) -> str:
             with socket.create_connection(("127.0.0.1", int(address.rpartition(":")[2])), TIMEOUT_S) as client:
@@ -107,8 +107,8 @@ def test_calls_that_fail_between_two_envoys_are_reported(stage: Mesh, protocol: 
         if protocol == "tcp":
             start_response("/200", POOLED_S + 0.5)  # a pooled connection stands for several successes
         else:
-            assert wait_until(lambda: "status 401" in start_response("/401"), TIMEOUT_S)
-            assert wait_until(lambda: "left during the response" in start_response("/stall"), TIMEOUT_S)
+            wait_until(lambda: "status 401" in start_response("/401"), TIMEOUT_S)
+            wait_until(lambda: "left during the response" in start_response("/stall"), TIMEOUT_S)
 
         def is_reported() -> bool:
             http_call(address, "GET", "/drop")
@@ -116,4 +116,4 @@ def test_calls_that_fail_between_two_envoys_are_reported(stage: Mesh, protocol: 
             calls = {"Source": caller, "Service": service, "Port": str(port), "Hop": "upstream"}
             return any(calls in item["FailingCalls"] and item["Severity"] == "problem" for item in problems)
 
-        assert wait_until(is_reported, TIMEOUT_S), api.get("/v1/mesh/status").json()
+        wait_until(is_reported, TIMEOUT_S, explain=lambda: api.get("/v1/mesh/status").json())

@@ -17,12 +17,11 @@ import pytest
 
 from cli.commands.demo.stage import is_listening
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps.postgres import postgres_as
 from tests.support.apps.threads import serving
 from tests.support.gateways.ingress import certificate_for, stored
 from tests.support.nodes.processes import Mesh, need, running
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, wait_until
 
 pytestmark = pytest.mark.external
 
@@ -85,7 +84,7 @@ def site(folder: Path) -> Iterator[int]:
     (port,) = free_ports(8443, 1)
     (folder / "nginx.conf").write_text(NGINX.format(home=folder, port=port))
     with running(["nginx", "-c", str(folder / "nginx.conf"), "-e", str(folder / "error.log")]):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S), (folder / "error.log").read_text()
+        wait_until(lambda: is_listening(port), explain=(folder / "error.log").read_text)
         yield port
 
 
@@ -148,9 +147,9 @@ def test_programs_reach_external_services_through_two_terminating_gateways(licto
         assert said(psql) == "", "nobody may call yet"
         for name in at:
             lictor.lictor("intentions", "create", "web", name)
-        assert wait_until(lambda: said(psql) == "t\n", PATIENCE_S)
-        assert wait_until(lambda: said(curl) == "localhost GET localhost\n", PATIENCE_S), said(curl)
-        assert wait_until(lambda: "localhost" in shown_outside(lictor, "site"), PATIENCE_S)
+        wait_until(lambda: said(psql) == "t\n")
+        wait_until(lambda: said(curl) == "localhost GET localhost\n", explain=lambda: said(curl))
+        wait_until(lambda: "localhost" in shown_outside(lictor, "site"))
         first.kill()
         for _ in range(6):
             assert said(psql) == "t\n"
@@ -161,7 +160,7 @@ def test_programs_reach_external_services_through_two_terminating_gateways(licto
             mail.sendmail("web@example", "all@example", "Hello")
             since = Since()
             lictor.lictor("intentions", "delete", "web", "mail")
-            assert wait_until(lambda: not _lives(mail), PATIENCE_S)
+            wait_until(lambda: not _lives(mail))
             since.took(2.0, "the withdrawal, with the command that asks for it")
         sleeping = [*psql[:3], "-c", "select 'live'", "-c", "select pg_sleep(600)"]
         with subprocess.Popen(sleeping, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as live:
@@ -172,7 +171,7 @@ def test_programs_reach_external_services_through_two_terminating_gateways(licto
             assert live.wait(PATIENCE_S) != 0
             since.took(2.0, "the withdrawal, with the command that asks for it")
         lictor.lictor("intentions", "delete", "web", "site")
-        assert wait_until(lambda: "localhost" not in said(curl), PATIENCE_S)
+        wait_until(lambda: "localhost" not in said(curl))
 
 
 def test_why_explains_a_certificate_error(lictor: Mesh, folder: Path) -> None:
@@ -188,5 +187,5 @@ def test_why_explains_a_certificate_error(lictor: Mesh, folder: Path) -> None:
             def why() -> str:
                 return " ".join(lictor.lictor("why", "buyer", "shop", may_fail=True).stdout.split())
 
-            assert wait_until(lambda: "its certificate is not for shop.example" in why(), PATIENCE_S), why()
+            wait_until(lambda: "its certificate is not for shop.example" in why(), explain=why)
             assert "it is for localhost" in why()

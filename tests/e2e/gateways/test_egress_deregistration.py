@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from node.waiting import wait_until
+from node.waiting import polls
 from proxy.config.configuration import GRACE_PERIOD_S
 from tests.support.apps.threads import serving
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -49,11 +49,11 @@ def test_only_a_nomad_gateway_drains_without_the_new_default(lictor: Mesh, insta
         with running(command, env=lictor.environment()):
             lictor.stand("web", "web-1", upstreams="echo")
             address = ("127.0.0.1", int(lictor.upstream("web-1", "ECHO").partition(":")[2]))
-            assert wait_until(lambda: new_connection_echoes(address), PATIENCE_S)
+            wait_until(lambda: new_connection_echoes(address))
             with socket.create_connection(address, PATIENCE_S) as connection:
                 assert echoes(connection)
                 api.put(f"/v1/agent/service/deregister/{instance}")
                 if instance.startswith("_nomad"):
-                    assert not wait_until(lambda: not echoes(connection), 3 * GRACE_PERIOD_S)
+                    assert all(echoes(connection) for _ in polls(3 * GRACE_PERIOD_S))
                     lictor.lictor("intentions", "delete", "web", "echo")
-                assert wait_until(lambda: not echoes(connection), PATIENCE_S)
+                wait_until(lambda: not echoes(connection))

@@ -11,11 +11,10 @@ import pytest
 
 from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.gateways.ingress import certificate_for
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import ROOT, Mesh, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -44,9 +43,9 @@ def edge(lictor: Mesh) -> Iterator[str]:
 
 
 def test_ingress_calls_need_a_route_and_an_intention(lictor: Mesh, edge: str) -> None:
-    assert wait_until(lambda: get(f"{edge}/shop")[0] == 403, PATIENCE_S), get(f"{edge}/shop")
+    wait_until(lambda: get(f"{edge}/shop")[0] == 403, explain=lambda: get(f"{edge}/shop"))
     lictor.lictor("intentions", "create", "edge", "site")
-    assert wait_until(lambda: get(f"{edge}/shop/1")[0] == 200, PATIENCE_S), get(f"{edge}/shop/1")
+    wait_until(lambda: get(f"{edge}/shop/1")[0] == 200, explain=lambda: get(f"{edge}/shop/1"))
     assert get(f"{edge}/elsewhere")[0] == 404
     certificate = certificate_for("127.0.0.1")
     kept = {"Certificate": certificate.certificate, "PrivateKey": certificate.private_key}
@@ -56,9 +55,9 @@ def test_ingress_calls_need_a_route_and_an_intention(lictor: Mesh, edge: str) ->
     safe = {"Name": "safe", "Port": port, "TLS": shown}
     listeners = [{"Name": "web", "Port": int(edge.rpartition(":")[2])}, safe]
     lictor.api().put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": listeners})
-    assert wait_until(lambda: get(f"https://127.0.0.1:{port}/shop/1", certificate.certificate)[0] == 200, PATIENCE_S)
+    wait_until(lambda: get(f"https://127.0.0.1:{port}/shop/1", certificate.certificate)[0] == 200)
     lictor.lictor("intentions", "delete", "edge", "site")
-    assert wait_until(lambda: get(f"{edge}/shop/1")[0] == 403, PATIENCE_S)
+    wait_until(lambda: get(f"{edge}/shop/1")[0] == 403)
 
 
 @pytest.mark.external
@@ -79,7 +78,7 @@ def test_the_documented_steps_set_up_https(lictor: Mesh) -> None:
                 done = subprocess.run(command, shell=True, cwd=home, capture_output=True, text=True, check=False)
                 return "Hello from echo-server" in done.stdout
 
-            assert wait_until(answered, PATIENCE_S)
+            wait_until(answered)
 
 
 def test_requests_are_counted_by_route_and_recorded_in_the_history(lictor: Mesh, edge: str) -> None:
@@ -107,5 +106,5 @@ def test_requests_are_counted_by_route_and_recorded_in_the_history(lictor: Mesh,
         histories = (api.get(f"/v1/mesh/history/{name}").json()["Points"] for name in ("edge", "site"))
         return all(any(point["CallsPerSecond"] and point["P50Ms"] for point in points) for points in histories)
 
-    assert wait_until(is_counted, PATIENCE_S), api.get("/v1/mesh/gateways/edge").text
-    assert wait_until(is_recorded, PATIENCE_S), api.get("/v1/mesh/history/edge").text
+    wait_until(is_counted, explain=lambda: api.get("/v1/mesh/gateways/edge").text)
+    wait_until(is_recorded, explain=lambda: api.get("/v1/mesh/history/edge").text)

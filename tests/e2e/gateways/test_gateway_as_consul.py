@@ -14,9 +14,8 @@ import pytest
 
 from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.nodes.processes import Mesh, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -120,7 +119,7 @@ def test_consuls_vm_tutorial_sets_up_https(lictor: Mesh, consul: dict[str, str],
         lictor.stand("coffee", "coffee-1", port=port)
         with running(["sh", "-c", 'exec "$@"', "sh", *command], env=consul, cwd=tmp_path):
             to = ("--resolve", f"coffee.example:{listener}:127.0.0.1")
-            assert wait_until(lambda: code(f"https://coffee.example:{listener}/", *to) == "200", PATIENCE_S)
+            wait_until(lambda: code(f"https://coffee.example:{listener}/", *to) == "200")
 
 
 TWO_LISTENERS = """
@@ -170,6 +169,6 @@ def test_two_listeners_with_an_allowed_and_a_denied_service(
         for name in ("tea", "milk"):
             lictor.stand(name, f"{name}-1", port=port)
         with running(["sh", "-c", 'exec "$@"', "sh", *command], env=consul):
-            assert wait_until(lambda: code(f"http://127.0.0.1:{first}/") == "200", PATIENCE_S)
-            assert wait_until(lambda: code(f"http://127.0.0.1:{second}/") == "403", PATIENCE_S)
+            wait_until(lambda: code(f"http://127.0.0.1:{first}/") == "200")
+            wait_until(lambda: code(f"http://127.0.0.1:{second}/") == "403")
         assert lictor.api().get("/v1/agent/service/ways-1").json()["Tags"] == ["a"]

@@ -8,11 +8,10 @@ from pathlib import Path
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.gateways.ingress import certificate_for, stored
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -35,11 +34,11 @@ def test_an_expiring_or_unreadable_certificate_is_reported(lictor: Mesh, tmp_pat
     log = tmp_path / "log"
     command = [sys.executable, "-m", "cli", "gateway", "way"]
     with log.open("w") as output, running(command, env=lictor.environment(), stdout=output, stderr=output):
-        assert wait_until(lambda: "the certificate for 127.0.0.1 expires on" in status(), PATIENCE_S), status()
+        wait_until(lambda: "the certificate for 127.0.0.1 expires on" in status(), explain=status)
         assert "the certificate for 127.0.0.1 expires on" in " ".join(lictor.lictor("status").stdout.split())
         Path(files.certificate).write_text("nonsense")
         said = f"the certificate {files.certificate} cannot be loaded"
-        assert wait_until(lambda: said in status(), PATIENCE_S), status()
+        wait_until(lambda: said in status(), explain=status)
         assert said in " ".join(lictor.lictor("status").stdout.split())
         assert get(f"https://127.0.0.1:{listener}/", certificate.certificate)[0] == 404, "it is shown on"
         assert log.read_text().count(said) == 1

@@ -13,11 +13,10 @@ import pytest
 
 from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.gateways.ingress import certificate_for
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -68,7 +67,7 @@ def test_no_interface_exposes_the_private_key(lictor: Mesh, tmp_path: Path) -> N
         running(command, env=lictor.environment(), stdout=output, stderr=output),
     ):
         lictor.stand("site", "site-1", port=port)
-        assert wait_until(answers, PATIENCE_S)
+        wait_until(answers)
         typed("config", "read", "-kind", "inline-certificate", "-name", "site")
         exported.write_text(typed("export"))
         assert "Nothing to do" in typed("apply", "-f", str(exported))

@@ -18,7 +18,8 @@ import pytest
 
 from tests.support.gateways.ingress import gateway, to_all
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 pytestmark = pytest.mark.external
 
@@ -38,7 +39,7 @@ async def published(command: list[str], port: int, health: str, **env: str) -> A
     env["PATH"] = os.environ["PATH"]
     server = await asyncio.create_subprocess_exec(*command, env=env, stdout=subprocess.DEVNULL)
     try:
-        await until(lambda: responds(f"http://127.0.0.1:{port}{health}"), 60)
+        await eventually(lambda: responds(f"http://127.0.0.1:{port}{health}"), 60)
         async with Mesh() as mesh, gateway(mesh) as edge:
             site = await mesh.member("site", "site-1", port=port)
             await site.allow("edge")

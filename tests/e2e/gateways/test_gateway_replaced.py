@@ -16,8 +16,7 @@ from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, certificate_for, to_all
 from tests.support.nodes.dev_agent import LICTOR, dev_agent
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import until
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.system.managed import Managed
 from tests.support.telemetry.otlp import Collector
 from tests.support.telemetry.tracing import CALLERS, PARENT, TRACE, collecting
@@ -111,10 +110,10 @@ async def test_a_reload_loses_no_request(edge: Edge) -> None:
     try:
         for _ in range(2):
             before = edge.answered
-            await until(lambda before=before: edge.answered > before + 10)  # type: ignore[misc]
+            await eventually(lambda before=before: edge.answered > before + 10)  # type: ignore[misc]
             await edge.gateway.reload()
         before = edge.answered
-        await until(lambda: edge.answered > before + 10)
+        await eventually(lambda: edge.answered > before + 10)
     finally:
         for task in calling:
             task.cancel()
@@ -126,7 +125,7 @@ async def test_a_reload_loses_no_request(edge: Edge) -> None:
 async def test_a_gateway_joins_its_clients_traces(edge: Edge) -> None:
     async with outside(reuse=False) as client:
         assert await edge.call(client, traceparent=CALLERS) == 200
-    await until(lambda: bool(edge.collector.of("edge")))
+    await eventually(lambda: bool(edge.collector.of("edge")))
     (span,) = edge.collector.of("edge")
     assert (span.trace_id, span.parent_span_id) == (TRACE, PARENT)
     assert (span.values["lictor.destination"], span.values["http.response.status_code"]) == ("site", 200)

@@ -9,10 +9,9 @@ import pytest
 
 from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -44,12 +43,12 @@ def test_gateways_of_both_kinds_inject_faults_and_mirror_requests(lictor: Mesh) 
             stack.enter_context(running([sys.executable, "-m", "cli", "gateway", name], env=lictor.environment()))
         lictor.stand("next", "next-1", port=port)
         url = f"http://127.0.0.1:{listener}"
-        assert wait_until(lambda: get(f"{url}/edge")[0] == 418, PATIENCE_S)
-        assert wait_until(lambda: get(f"{url}/vendor")[0] == 451, PATIENCE_S)
+        wait_until(lambda: get(f"{url}/edge")[0] == 418)
+        wait_until(lambda: get(f"{url}/vendor")[0] == 451)
 
         def both_mirror() -> bool:
             get(f"{url}/")
             troubles = api.get("/v1/mesh/status").json()["Troubles"]
             return sum("% with the same status" in one["Text"] for one in troubles if one["Cause"] == "tested") == 2
 
-        assert wait_until(both_mirror, PATIENCE_S), api.get("/v1/mesh/status").json()["Troubles"]
+        wait_until(both_mirror, explain=lambda: api.get("/v1/mesh/status").json()["Troubles"])

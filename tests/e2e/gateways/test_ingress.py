@@ -13,10 +13,9 @@ from cryptography import x509
 from cli.commands.demo.stage import app
 from cli.errors import UserFacingError
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from proxy.identity.ingress_tls import names_of
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -57,10 +56,10 @@ def test_a_service_is_exposed_by_one_command(lictor: Mesh) -> None:
         lictor.stand("shop", "shop-1", port=port)
         command = [sys.executable, "-m", "cli", *gateway, "-address", f"127.0.0.1:{listener}"]
         with running([*command, "-http-addr", lictor.hosts[1]], env=lictor.environment()):
-            assert wait_until(lambda: "Hello" in get(listener, "shop.ingress.consul"), PATIENCE_S)
+            wait_until(lambda: "Hello" in get(listener, "shop.ingress.consul"))
             assert get(listener, "shop.example") == ""
             lictor.lictor("connect", "expose", *flags, "-host", "shop.example")
-            assert wait_until(lambda: "Hello" in get(listener, "shop.example"), PATIENCE_S)
+            wait_until(lambda: "Hello" in get(listener, "shop.example"))
             (found,) = lictor.api().get("/v1/health/ingress/shop").json()
             assert (found["Service"]["Kind"], found["Service"]["Port"]) == ("ingress-gateway", listener)
             with pytest.raises(UserFacingError, match="exit code 1"):
@@ -101,8 +100,9 @@ def test_tls_listeners_present_a_mesh_certificate(lictor: Mesh) -> None:
                 serve(*hosts)
                 for host in hosts or ["shop.ingress.consul", "shop.ingress.dc1.consul"]:
                     name = host.replace("*", "a")
-                    assert wait_until(lambda name=name: "Hello" in get_safely(listener, name, roots), PATIENCE_S), (  # type: ignore[misc]
-                        get_safely(listener, name, roots)
+                    wait_until(
+                        lambda name=name: "Hello" in get_safely(listener, name, roots),
+                        explain=lambda name=name: get_safely(listener, name, roots),
                     )
             assert "CERTIFICATE_VERIFY_FAILED" in get_safely(listener, "other.example", roots)
     leaf = x509.load_pem_x509_certificates(api.get("/v1/agent/connect/ca/leaf/safe").json()["CertPEM"].encode())[0]

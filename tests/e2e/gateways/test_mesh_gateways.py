@@ -14,13 +14,12 @@ from cli.errors import UserFacingError
 from proxy.mesh_gateway.greeting import TICKET_BYTES, TICKET_PREFIX
 from proxy.net.hello import ALERT_BUSY, ALERT_UNRECOGNIZED_NAME
 from raftstate.model.rows.mesh_gateway import CONTROL_ROUTE, RoutedName, instance_route
-from tests.support.api.rpc import eventually
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.nodes.peering import clusters, export, peer
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.sidecars.linked_mesh import Workload, allow
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ import pytest
 from cli.api.client import Api
 from tests.support.nodes.dev_agent import LICTOR, dev_agent
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.system.managed import Managed
 
 pytestmark = pytest.mark.slow
@@ -82,7 +82,7 @@ async def test_ports_close_while_every_start_fails(unit: Unit) -> None:
     (first,) = unit.service.mains
     hidden = unit.token.rename(unit.token.with_name("hidden"))
     os.kill(first, signal.SIGKILL)
-    await until(lambda: not unit.accepts())
+    await eventually(lambda: not unit.accepts())
     hidden.rename(unit.token)
     await unit.service.next_main(first)
     assert unit.accepts()

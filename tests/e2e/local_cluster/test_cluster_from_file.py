@@ -19,11 +19,10 @@ from cli.api.client import Api
 from cli.local.cluster.layout import Plan
 from cli.local.cluster.ports import free_ports
 from node.host.installation import LICTOR
-from node.waiting import wait_until
 from tests.support.nodes.processes import ROOT, running
 from tests.support.plugins.isolation import is_isolated
 from tests.support.ports import cluster_offset
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -129,7 +128,7 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
         def output():
             return project.run(*command, *flags, code=None).stdout
 
-        assert wait_until(lambda: words in output(), PATIENCE_S), f"{words!r} is not in:\n{output()}"
+        wait_until(lambda: words in output(), explain=lambda: f"{words!r} is not in:\n{output()}")
 
     children = psutil.Process(nodes["api-1"]["pid"]).children()
     (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())
@@ -149,7 +148,7 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
     with running([*LICTOR, "gateway", "side", "-http-addr", address], env=environment) as gateway:
         printed("listener web of the gateway side has no route", "status")
         # That finding appears once the gateway has registered. Without its token, it would still fail to start.
-        assert wait_until(lambda: listens(port), PATIENCE_S)
+        wait_until(lambda: listens(port))
         api.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
         printed("serves its last known routes", "status")
         gateway.kill()
@@ -184,7 +183,7 @@ def test_services_can_share_one_proxy(project):
     after = project.status()
     assert after["api-1"]["pid"] == rows["api-1"]["pid"]
     assert after["job-1"]["upstreams"] == rows["job-1"]["upstreams"]
-    assert wait_until(lambda: project.run("cluster", "status", code=None).returncode == 0, PATIENCE_S)
+    wait_until(lambda: project.run("cluster", "status", code=None).returncode == 0)
 
 
 def test_only_an_explicitly_given_file_runs_commands(project):

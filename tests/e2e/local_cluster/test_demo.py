@@ -15,10 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.nodes.processes import ROOT, need
 from tests.support.plugins.isolation import host_network
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 
 def _left_behind(marker: str) -> list[str]:
@@ -50,7 +49,7 @@ def test_an_interrupted_demo_cleans_up(number: signal.Signals, tmp_path: Path) -
         process = subprocess.Popen(
             [sys.executable, "-P", "-c", program, "demo", "-dir", str(directory)], stdout=output, stderr=output
         )
-    assert wait_until(lambda: "is ready" in log.read_text(), PATIENCE_S)
+    wait_until(lambda: "is ready" in log.read_text())
     process.send_signal(number)
     assert process.wait(PATIENCE_S) == 130, log.read_text()
     assert _left_behind(str(directory)) == []

@@ -17,11 +17,10 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from node.waiting import wait_until
 from pytest_lictor import MeshError
 from tests.support.apps.postgres import postgres_as
 from tests.support.nodes.processes import need
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
 
@@ -45,11 +44,11 @@ def database(tmp_path_factory):
         connect = partial(
             psycopg.connect, host="127.0.0.1", port=port, user="app", dbname="postgres", autocommit=True
         )
-        assert wait_until(lambda: accepts("require"), PATIENCE_S)
+        wait_until(lambda: accepts("require"))
         with connect() as db:
             Path(db.execute("SHOW hba_file").fetchone()[0]).write_text("host all all 127.0.0.1/32 trust\n")
             db.execute("SELECT pg_reload_conf(); CREATE UNLOGGED TABLE orders (id text PRIMARY KEY)")
-            assert wait_until(lambda: accepts("disable"), PATIENCE_S)
+            wait_until(lambda: accepts("disable"))
             yield db
 
 

@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.local.cluster.processes import DEAD, Process
-from node.waiting import wait_until
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples/checkout"
@@ -284,7 +283,7 @@ def test_no_process_outlives_a_killed_pytest(tmp_path):
     assert run_pytest(tmp_path, SMALL + steps).returncode == -signal.SIGKILL
     processes = [Process.read(file) for file in tmp_path.glob("*.pid")]
     assert len(processes) == 2
-    assert wait_until(lambda: all(process.state() == DEAD for process in processes), PATIENCE_S)
+    wait_until(lambda: all(process.state() == DEAD for process in processes))
 
 
 def test_a_run_without_a_mesh_loads_only_the_fixtures(tmp_path):

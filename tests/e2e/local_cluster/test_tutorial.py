@@ -12,9 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.nodes.processes import ROOT, need
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.external
 

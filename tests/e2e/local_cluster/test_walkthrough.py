@@ -15,9 +15,8 @@ import pytest
 
 from cli.commands.demo.stage import app, is_listening
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.nodes.processes import ROOT, Mesh, cleaned, need, running
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, wait_until
 
 SERVERS = 3
 CONNECT = (
@@ -101,7 +100,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
         "Created: echo-client-1 => echo-server-1 (allow)\n",
     )
     with running(server, env=mesh.environment({"PORT": str(port)})):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         for name, own_port in (("echo-server", port), ("echo-client", 0)):
             home = mesh.home(f"{name}-1")
             wrote = shell.type(
@@ -132,7 +131,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
             shell.type("lictor intentions delete -from echo-client-1 -to echo-server-1"),
             "Intention deleted: echo-client-1 => echo-server-1\n",
         )
-        assert wait_until(lambda: shell.type(shlex.join(client), BACKEND_ADDR=address).returncode != 0, PATIENCE_S)
+        wait_until(lambda: shell.type(shlex.join(client), BACKEND_ADDR=address).returncode != 0)
         assert is_listening(port)
 
 
@@ -181,7 +180,7 @@ def test_signals_reach_the_child(shell: Shell, number: signal.Signals, status: i
     mesh = shell.mesh
     mesh.stand("echo-client", "echo-client-1", command=["sh", "-c", "echo started; exec sleep 60"])
     (one,) = mesh.backgrounds
-    assert wait_until(lambda: "started" in one.text(), PATIENCE_S)
+    wait_until(lambda: "started" in one.text())
     one.process.send_signal(number)
     assert one.process.wait(15) == status
 
@@ -243,9 +242,10 @@ def test_every_command_works_at_any_node(shell: Shell) -> None:
     nodes = (leader, follower, "client-2")
     for name in nodes:
         at = f"-http-addr {supervisor.http_addr(name)}"
-        assert wait_until(
-            lambda at=at: "echo-client" in shell.type(f"lictor catalog services {at}").stdout, PATIENCE_S
-        ), name
+        wait_until(
+            lambda at=at: "echo-client" in shell.type(f"lictor catalog services {at}").stdout,
+            explain=lambda name=name: name,
+        )
         assert "server-3" in shell.type(f"lictor members {at}").stdout
         assert shell.type(f"lictor status {at}").returncode == 0
         assert "leader" in shell.type(f"lictor operator raft list-peers {at}").stdout
@@ -266,7 +266,7 @@ def test_an_open_connection_closes_when_its_intention_or_identity_is_revoked(she
     mesh = shell.mesh
     (port,) = free_ports(8080, 1)
     with running([sys.executable, app("echo_server")], env=mesh.environment({"PORT": str(port)})):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         mesh.stand("echo-server", "echo-server-1", port=port)
         mesh.stand("echo-client", "echo-client-1", upstreams="backend=echo-server")
         address = mesh.upstream("echo-client-1")
@@ -277,7 +277,7 @@ def test_an_open_connection_closes_when_its_intention_or_identity_is_revoked(she
         ):
             if give.startswith("intentions"):
                 mesh.lictor(*give.split(), host=0)
-            assert wait_until(lambda: mesh.call(address).returncode == 0, PATIENCE_S)
+            wait_until(lambda: mesh.call(address).returncode == 0)
             holding = mesh.client("hold", address)
             holding.wait_line("holding", PATIENCE_S)
             mesh.lictor(*withdraw.split(), host=0)
@@ -287,4 +287,4 @@ def test_an_open_connection_closes_when_its_intention_or_identity_is_revoked(she
             holding.finish()
             assert mesh.call(address).returncode != 0
             mesh.lictor(*give.split(), host=0)
-        assert wait_until(lambda: mesh.call(address).returncode == 0, PATIENCE_S)
+        wait_until(lambda: mesh.call(address).returncode == 0)

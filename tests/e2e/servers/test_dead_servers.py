@@ -9,8 +9,8 @@ import pytest
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RemovePeer, WasRemovedAsDead
 from raftstate.model.rows.catalog import SERF_HEALTH
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -18,12 +18,11 @@ from node.config.toml_text import toml_of
 from node.config.trusted_network import VARIABLE
 from node.host.installation import LICTOR
 from node.security.tls import certificates
-from node.waiting import wait_until
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.released import V0_5, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS
 
 pytestmark = pytest.mark.slow
@@ -188,7 +187,9 @@ def succeeds(site, call):
             return bool(call())
         return False
 
-    assert wait_until(attempt, 3 * PATIENCE_S), "\n".join(log.read_text() for log in site.home.glob("**/*.log"))
+    wait_until(
+        attempt, 3 * PATIENCE_S, explain=lambda: "\n".join(log.read_text() for log in site.home.glob("**/*.log"))
+    )
 
 
 WAYS = {

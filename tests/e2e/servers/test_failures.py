@@ -11,9 +11,8 @@ from pathlib import Path
 import pytest
 
 from cli.commands.demo.stage import Client, app, is_listening, parse_calls
-from node.waiting import wait_until
 from tests.support.nodes.processes import Mesh, Writer, a_free_port, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -25,12 +24,12 @@ def echo(lictor: Mesh) -> Iterator[str]:
     """An echo server on host B, a client's sidecar on host A, calls allowed; the address to call."""
     port = a_free_port()
     with running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)})):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         lictor.stand("echo-server", "echo-server-1", port=port, host=1)
         lictor.stand("echo-client", "echo-client-1", upstreams="backend=echo-server")
         lictor.lictor("intentions", "create", "echo-client", "echo-server", "-replace", host=0)
         address = lictor.upstream("echo-client-1")
-        assert wait_until(lambda: lictor.call(address).returncode == 0, PATIENCE_S)
+        wait_until(lambda: lictor.call(address).returncode == 0)
         yield address
         lictor.lictor("intentions", "delete", "echo-client", "echo-server", host=0)
         for host, instance in ((0, "echo-client-1"), (1, "echo-server-1")):
@@ -55,16 +54,16 @@ def test_killing_any_server_loses_nothing_and_breaks_no_call(lictor: Mesh, echo:
         for _ in range(3):
             victim = lictor.wait_leader()
             before = len(writer.services)
-            assert wait_until(lambda before=before: len(writer.services) > before + 3, PATIENCE_S)
+            wait_until(lambda before=before: len(writer.services) > before + 3)
             lictor.cluster("kill", victim)
             lictor.wait_leader(other_than=victim)
             after = len(writer.services)
-            assert wait_until(lambda after=after: len(writer.services) > after + 3, PATIENCE_S), writer.failures[-3:]
+            wait_until(lambda after=after: len(writer.services) > after + 3, explain=lambda: writer.failures[-3:])
             lictor.cluster("start", victim)
         follower = next(name for name, one in lictor.status().items() if one.raft == "follower")
         lictor.cluster("kill", follower)
         after = len(writer.services)
-        assert wait_until(lambda: len(writer.services) > after + 3, PATIENCE_S), writer.failures[-3:]
+        wait_until(lambda: len(writer.services) > after + 3, explain=lambda: writer.failures[-3:])
         lictor.cluster("start", follower)
     assert len(writer.intentions) > 10
     lictor.wait_caught_up()
@@ -78,14 +77,14 @@ def test_everything_recovers_after_all_servers_are_killed_at_once(lictor: Mesh, 
     holding.wait_line("holding", PATIENCE_S)
     servers = [name for name, one in lictor.status().items() if one.role == "server"]
     with Writer(lictor.api(wait_s=20.0), "all") as writer:
-        assert wait_until(lambda: len(writer.services) > 10, PATIENCE_S)
+        wait_until(lambda: len(writer.services) > 10)
         lictor.cluster("kill", *servers)
         # Static stability: the sidecars go on with what they know while there is no server at all.
         length = len(load.lines)
-        assert wait_until(lambda: len(load.lines) > length + 20, PATIENCE_S)
+        wait_until(lambda: len(load.lines) > length + 20)
         lictor.cluster("start", *servers)
         after = len(writer.services)
-        assert wait_until(lambda: len(writer.services) > after + 3, PATIENCE_S), writer.failures[-3:]
+        wait_until(lambda: len(writer.services) > after + 3, explain=lambda: writer.failures[-3:])
     lictor.wait_caught_up()
     assert writer.lost(lictor.api()) == []
     _no_call_broke(load, holding)
@@ -154,17 +153,15 @@ def test_an_agent_crash_and_restart_break_no_call(lictor: Mesh, echo: str) -> No
     holding.wait_line("holding", PATIENCE_S)
     lictor.cluster("kill", "client-1", "client-2")
     length = len(load.lines)
-    assert wait_until(lambda: len(load.lines) > length + 20, PATIENCE_S)
+    wait_until(lambda: len(load.lines) > length + 20)
     lictor.cluster("start", "client-1", "client-2")
-    assert wait_until(
-        lambda: "echo-client-1-sidecar-proxy" in lictor.lictor("services", "list", host=0).stdout, PATIENCE_S
-    )
+    wait_until(lambda: "echo-client-1-sidecar-proxy" in lictor.lictor("services", "list", host=0).stdout)
     _no_call_broke(load, holding)
     # The sidecars follow their agents again: what is withdrawn now is withdrawn there.
     lictor.lictor("identity", "revoke", "-service-id", "echo-client-1", host=0)
-    assert wait_until(lambda: lictor.call(echo).returncode != 0, PATIENCE_S)
+    wait_until(lambda: lictor.call(echo).returncode != 0)
     lictor.lictor("identity", "restore", "-service-id", "echo-client-1", host=0)
-    assert wait_until(lambda: lictor.call(echo).returncode == 0, PATIENCE_S)
+    wait_until(lambda: lictor.call(echo).returncode == 0)
 
 
 def test_a_paused_sidecar_is_unhealthy_until_it_resumes(lictor: Mesh) -> None:
@@ -175,13 +172,13 @@ def test_a_paused_sidecar_is_unhealthy_until_it_resumes(lictor: Mesh) -> None:
     with socket.create_server(("127.0.0.1", 0)) as app:
         lictor.stand("halted", "halted-1", port=app.getsockname()[1], host=1)
         sidecar = next(one for one in lictor.backgrounds if one.name == "halted-1")
-        assert wait_until(lambda: healthy() == ["halted-1"], PATIENCE_S)
+        wait_until(lambda: healthy() == ["halted-1"])
         sidecar.signal(signal.SIGSTOP)
         try:
-            assert wait_until(lambda: healthy() == [], PATIENCE_S)
+            wait_until(lambda: healthy() == [])
         finally:
             sidecar.signal(signal.SIGCONT)
-        assert wait_until(lambda: healthy() == ["halted-1"], PATIENCE_S)
+        wait_until(lambda: healthy() == ["halted-1"])
 
 
 def test_plaintext_is_rejected_and_logged_once(lictor: Mesh, echo: str) -> None:
@@ -201,9 +198,14 @@ def test_plaintext_is_rejected_and_logged_once(lictor: Mesh, echo: str) -> None:
             assert b"Hello" not in received
             address = "{}:{}".format(*peer.getsockname())
         log = lictor.layout.log(server) if port == rpc else _log_of(lictor, "echo-server-1")
-        assert wait_until(lambda log=log, address=address: _lines(log, address) == 1, PATIENCE_S), (
-            port,
-            log.read_text()[-800:],
+        wait_until(
+            lambda log=log, address=address: _lines(log, address) == 1,
+            explain=lambda log=log, port=port: (
+                (
+                    port,
+                    log.read_text()[-800:],
+                )
+            ),
         )
 
 

@@ -29,9 +29,8 @@ from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from tests.support.api.acl import ask
 from tests.support.api.http_api import serving
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -251,5 +250,5 @@ async def test_the_leader_serves_stale_reads_until_it_is_lost(tmp_path: Path) ->
             await found.made.stop_server(name)
         with pytest.raises(NoLeader):
             await asyncio.wait_for(holder, PATIENCE_S)
-        await eventually(lambda: backend.lag.waits.is_cut_off, timeout_s=NOTICES_CUT_OFF_S)
+        await eventually(lambda: backend.lag.waits.is_cut_off, NOTICES_CUT_OFF_S)
         assert (await backend.query("kv.get", {"key": "a"}, mode="stale")).value["Value"] == b"first"

@@ -15,9 +15,8 @@ from node.backend.protocol import wire
 from node.backend.state_reads.replies import as_result
 from node.errors import Refused
 from raftstate.state import commands as c
-from tests.support.api.http_api import eventually
 from tests.support.nodes.large_reads import KEYS, cluster, token_for
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 TREE_BYTES = 1000 * len(KEYS)
 TREE = {"prefix": "app/"}

@@ -13,8 +13,8 @@ from node.backend.acl.tokens import using_token
 from node.backend.fairness.scheduler import scheduler
 from raftstate.state.commands import KVSet
 from tests.support.api.acl import ROOT, ask, guarded, token_with
-from tests.support.api.http_api import eventually
 from tests.support.nodes.large_reads import cluster, token_for
+from tests.support.promises import eventually
 
 WRITER = 'key_prefix "" { policy = "write" }'
 VALUE = b"x" * 300_000

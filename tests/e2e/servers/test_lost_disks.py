@@ -17,8 +17,8 @@ from raftstate.state.commands import KVSet
 from raftstate.state.machine import StateMachine
 from raftstate.storage.archive import SnapshotReader
 from raftstate.storage.snapshot_format import SnapshotDecoder
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 

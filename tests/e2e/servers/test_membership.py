@@ -31,11 +31,10 @@ from node.server.node import ServerNode
 from raftstate.raft.messages import AppendEntries, decode_message
 from raftstate.state.commands import KVSet
 from raftstate.state.hosts import Hosts as HostRecords
-from tests.support.api.rpc import eventually
 from tests.support.nodes.in_process import leader_among, whole_node
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

@@ -17,11 +17,10 @@ from raftstate.state.commands import (
     KVSet,
 )
 from raftstate.state.snapshot import trust_domain_of
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.cluster_steps import backends, pieces_of
 from tests.support.nodes.federation import federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

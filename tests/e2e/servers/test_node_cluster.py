@@ -29,10 +29,10 @@ from raftstate.state.commands import (
 )
 from raftstate.state.levels import level_of
 from raftstate.state.request_ids import DIGEST_LEVEL
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.cluster_steps import backends, register
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 

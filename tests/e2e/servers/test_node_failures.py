@@ -21,10 +21,9 @@ from raftstate.state.commands import (
     SessionDestroy,
     SessionRenew,
 )
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.cluster_steps import backends, register
-from tests.support.promises import PATIENCE_S, promptly
+from tests.support.promises import PATIENCE_S, eventually, promptly
 
 pytestmark = pytest.mark.slow
 

@@ -17,10 +17,10 @@ from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
-from node.waiting import wait_until
+from node.waiting import polls
 from tests.support.nodes.supervised import supervised
 from tests.support.ports import cluster_offset
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +70,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
         words = ["operator", "raft", "add-peer", "-id", "server-4", "-address", address]
         words += ["-http-addr", supervisor.http_addr(other)]
         with subprocess.Popen([sys.executable, "-m", "cli", *words], stdout=subprocess.PIPE, text=True) as adding:
-            assert wait_until(lambda: voters(supervisor, third).get("server-4") is False, PATIENCE_S)
+            wait_until(lambda: voters(supervisor, third).get("server-4") is False)
             api.put("/v1/kv/k/50", b"x")
             supervisor.start(["server-4"])
             said, _ = adding.communicate(timeout=60)
@@ -91,14 +91,14 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
             servers = api.get("/v1/operator/autopilot/state").json()["Servers"].values()
             return any(row["Name"] == "server-5" and row["Healthy"] for row in servers)
 
-        assert wait_until(has_caught_up, PATIENCE_S)
-        assert not wait_until(lambda: voters(supervisor, other)["server-5"], 0.5), "it must be stable for an hour"
+        wait_until(has_caught_up)
+        assert not any(voters(supervisor, other)["server-5"] for _ in polls(0.5)), "it must be stable for an hour"
         with pytest.raises(AssertionError, match="Not voting yet: server-5"):
             lictor(supervisor, other, "operator", "autopilot", "health")
         problems = api.get("/v1/mesh/status", {"fresh": ""}).json()["Troubles"]
         assert [problem["Node"] for problem in problems if problem["Cause"] == "non-voter"] == ["server-5"]
         lictor(supervisor, other, "operator", "autopilot", "set-config", "-server-stabilization-time=200ms")
-        assert wait_until(lambda: voters(supervisor, other).get("server-5") is True, PATIENCE_S)
+        wait_until(lambda: voters(supervisor, other).get("server-5") is True)
         supervisor.wait_ready(["server-5"], print)  # it votes before it serves its API
         assert lictor(supervisor, "server-5", "operator", "raft", "list-peers").count("true") == 5
         late = Api(supervisor.http_addr("server-5"))
@@ -109,7 +109,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
             servers = late.get(f"/v1/operator/{path}", accepted=(429,)).json()["Servers"]
             assert {row[name]: row["ID"] for row in servers}[third] == node_ids[third]
         lictor(supervisor, "server-4", "operator", "raft", "transfer-leader", "-id", node_ids[third])
-        assert wait_until(lambda: supervisor.leader() == third, PATIENCE_S)
+        wait_until(lambda: supervisor.leader() == third)
         supervisor.stop(["server-5"])
         lictor(supervisor, other, "operator", "raft", "remove-peer", "-id", "server-5")
         assert sorted(voters(supervisor, other)) == supervisor.names[:4]
@@ -127,14 +127,14 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
             """Return a server's row; the report has them by their nodes' ids."""
             return next(row for row in report()["Servers"].values() if row["Name"] == name)
 
-        assert wait_until(lambda: named("server-4")["NodeStatus"] == "failed", PATIENCE_S)
+        wait_until(lambda: named("server-4")["NodeStatus"] == "failed")
         assert (report()["Healthy"], report()["FailureTolerance"]) == (False, 0)
         assert report()["Leader"] == named(third)["ID"]
         assert "failed" in lictor(supervisor, other, "operator", "autopilot", "state")
         assert len(voters(supervisor, other)) == 4
         lictor(supervisor, leader, "operator", "autopilot", "set-config", "-cleanup-dead-servers=true")
-        assert wait_until(lambda: len(voters(supervisor, other)) == 3, PATIENCE_S), "the dead one leaves by itself"
-        assert wait_until(lambda: report()["Healthy"], PATIENCE_S)
+        wait_until(lambda: len(voters(supervisor, other)) == 3, explain=lambda: "the dead one leaves by itself")
+        wait_until(lambda: report()["Healthy"])
         assert report()["FailureTolerance"] == 1
 
         stale = {**found, "MinQuorum": 5}
@@ -150,7 +150,7 @@ def test_servers_that_leave_are_not_members_until_restarted(tmp_path: Path) -> N
     def leave(name: str) -> str:
         command = [sys.executable, "-m", "cli", "leave", "-http-addr", supervisor.http_addr(name)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
-        assert wait_until(lambda: supervisor.state(name) == DEAD, PATIENCE_S)
+        wait_until(lambda: supervisor.state(name) == DEAD)
         return done.stderr
 
     def nodes() -> set[str]:
@@ -168,7 +168,7 @@ def test_servers_that_leave_are_not_members_until_restarted(tmp_path: Path) -> N
 
         supervisor.start([leader])
         supervisor.wait_ready([leader], print)
-        assert wait_until(lambda: voters(supervisor, last) == {leader: True, last: True}, PATIENCE_S)
-        assert wait_until(lambda: nodes() == {leader, last}, PATIENCE_S)
+        wait_until(lambda: voters(supervisor, last) == {leader: True, last: True})
+        wait_until(lambda: nodes() == {leader, last})
         supervisor.kill(leader)
         assert "remains a Raft peer" in leave(last), "without a quorum it ends all the same"

@@ -17,11 +17,10 @@ from node.server.membership.rejoin import recover
 from node.server.membership.repair import Repair
 from raftstate.errors import DataDamaged, Stopped
 from raftstate.state.commands import KVSet
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster, make_config
 from tests.support.nodes.cluster_steps import damage
 from tests.support.nodes.processes import Mesh, mesh, wait_until
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

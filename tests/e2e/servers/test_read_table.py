@@ -14,8 +14,8 @@ import pytest_asyncio
 
 from raftstate.state.result import SMALL_ROWS_MAX
 from tests.support.nodes.federation import Datacenter, Federation, Response
-from tests.support.nodes.peering import clusters, export, peer, wait_until
-from tests.support.promises import PATIENCE_S
+from tests.support.nodes.peering import clusters, export, peer
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SOURCES = ("leader", "follower", "agent", "datacenter", "peer")
@@ -82,7 +82,7 @@ async def prepare(fed, source, mode) -> Read:
     url = f"http://{home.config.node(node).http_endpoint}/v1/health/service/{service}?{place}&{mode}&"
     read = Read(url, service, fed.datacenters.get(source, home), issuer, policy, token)
     await read.set_port(1)
-    await wait_until(read.ports, [1])
+    await eventually(read.ports, equals=[1])
     return read
 
 
@@ -90,13 +90,13 @@ async def prepare(fed, source, mode) -> Read:
 async def test_a_read_reports_its_consistency_and_keeps_it(fed, source, mode):
     read = await prepare(fed, source, mode)
     expected = "stale" if (source, mode) == ("peer", "") else CONSISTENCY[mode]
-    await wait_until(read.known_leader, "true")  # an agent learns it from a heartbeat
+    await eventually(read.known_leader, equals="true")  # an agent learns it from a heartbeat
     headers = (await read.get()).headers
     assert headers["X-Consul-Effective-Consistency"] == expected
     assert headers.get("X-Cache") == ("HIT" if mode == "cached" else None)
     await read.set_port(2)
     if expected == "stale":
-        await wait_until(read.ports, [2])
+        await eventually(read.ports, equals=[2])
     assert await read.ports() == [2]
 
 
@@ -119,7 +119,7 @@ async def test_a_token_that_loses_its_permissions_gets_no_later_rows(fed, source
     index = (await read.get()).headers["X-Consul-Index"]
     waiting = asyncio.create_task(read.get(f"index={index}"))
     await read.revoke()
-    await wait_until(read.ports, [])
+    await eventually(read.ports, equals=[])
     await read.set_port(2)
     assert ports_of(await waiting) == []
     assert (await read.get()).headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
@@ -141,7 +141,7 @@ async def test_a_large_result_is_complete_in_every_mode(fed, source):
     operations = [{"Service": {"Verb": "set", "Node": read.service, "Service": service}} for service in services]
     await read.owner.put("/v1/txn", operations)
     for mode in CONSISTENCY:
-        await wait_until(read._replace(url=read.url + mode).ports, [1] * (SMALL_ROWS_MAX + 1))
+        await eventually(read._replace(url=read.url + mode).ports, equals=[1] * (SMALL_ROWS_MAX + 1))
 
 
 @pytest.mark.slow
@@ -157,7 +157,7 @@ async def test_only_reads_that_accept_old_data_succeed_in_an_outage(fed):
     async def is_old(source):
         return int((await reads[source, "stale"].get()).headers["X-Consul-LastContact"]) > 1000
 
-    await wait_until(lambda: asyncio.gather(*map(is_old, SOURCES)), [True] * len(SOURCES))
+    await eventually(lambda: asyncio.gather(*map(is_old, SOURCES)), equals=[True] * len(SOURCES))
     expected = {row: [1] if CONSISTENCY[row[1]] == "stale" or row == ("peer", "") else 500 for row in TABLE}
     requests = {row: read.get() for row, read in reads.items()}
     for source in SOURCES:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import Datacenter, Federation, federation
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 ENFORCING = 'mode = "enforcing"\n'

@@ -17,13 +17,12 @@ import pytest
 from cli.api.client import Api
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.nodes.released import V0_5, command, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, is_allowed
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +94,7 @@ def test_all_servers_are_replaced_without_losing_a_write_or_a_call(tmp_path: Pat
             lictor services add api -port {app_port} -sidecar-port {api_sidecar}
             lictor services add web -upstream api:{upstream} -sidecar-port {web_sidecar}
         """)
-        assert wait_until(lambda: is_allowed(upstream), PATIENCE_S)
+        wait_until(lambda: is_allowed(upstream))
         token = first.api(first.token("management")).put(
             "/v1/acl/token", {"Policies": [{"Name": "global-management"}]}
         )

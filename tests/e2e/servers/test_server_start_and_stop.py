@@ -10,9 +10,9 @@ from node.backend.protocol import wire
 from node.errors import NoPath, Stopped
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.federation import federation
+from tests.support.promises import eventually
 
 
 async def first(events):

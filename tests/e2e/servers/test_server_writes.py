@@ -8,9 +8,8 @@ import pytest
 
 from node.errors import BadRequest, Refused
 from raftstate.state.commands import KVCas, KVLock, KVSet, SessionRenew
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ import pytest
 from node.security.tls import contexts
 from node.server.node import ServerNode
 from raftstate.state import commands as c
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
+from tests.support.promises import eventually
 
 TIMINGS = '[raft]\nelection_timeout_min = "1s"\nelection_timeout_max = "1.5s"\n[liveness]\nnode_ttl = "2s"\n'
 STALL_S = 2.5

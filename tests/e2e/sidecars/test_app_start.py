@@ -15,12 +15,11 @@ from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.ready_line import READY
 from node.processes.sidecar.run import Runner
 from node.processes.sidecar.upstreams import parse_upstreams
-from node.waiting import wait_until
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
 from tests.support.nodes.small_mesh import small_mesh
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.sidecars.reserved_plan import with_reserved_ports
 
 LATE_APP = """
@@ -84,12 +83,12 @@ def test_a_new_cluster_waits_for_the_app(tmp_path: Path, kind: str) -> None:
         stack.enter_context(running("env", f"LICTOR_HTTP_ADDR={agent}", *LICTOR, "connect", *flags, log=log))
         if kind != "transparent":
             stack.enter_context(running(*app, log=tmp_path / "app.out"))
-        assert wait_until(lambda: READY in log.read_text(), PATIENCE_S), log.read_text()
+        wait_until(lambda: READY in log.read_text(), explain=log.read_text)
 
         def failures() -> list[str]:
             return [check["Output"] for check in api.get("/v1/health/state/critical").json()]
 
         waiting = [f"waiting for the application to listen on port {app_port}"]
-        assert wait_until(lambda: failures() == waiting, PATIENCE_S), failures()
+        wait_until(lambda: failures() == waiting, explain=failures)
         go.touch()
-        assert wait_until(lambda: api.get("/v1/health/connect/web", {"passing": "1"}).json(), PATIENCE_S), failures()
+        wait_until(lambda: api.get("/v1/health/connect/web", {"passing": "1"}).json(), explain=failures)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
+from node.waiting import polls
 from proxy.config.configuration import GRACE_PERIOD_S
 from tests.support.apps.threads import serving
 from tests.support.envoy.calls import Stream
@@ -32,6 +32,7 @@ from tests.support.envoy.sidecars import (
 )
 from tests.support.envoy.workloads import StreamingApp
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 with_both_proxies = pytest.mark.parametrize("kind", [LICTOR, ENVOY])
@@ -42,7 +43,7 @@ CUT_S = GRACE_PERIOD_S + 1.0
 
 @contextmanager
 def connected(address: str) -> Iterator[Line]:
-    assert wait_until(lambda: call(address), TIMEOUT_S)
+    wait_until(lambda: call(address), TIMEOUT_S)
     with closing(Line(address)) as line:
         assert line.hear() == GREETING
         yield line
@@ -71,11 +72,11 @@ def entry(stage: Mesh, kind: str, name: str, **fields: Any) -> Iterator[str]:
 
 def deregister(stage: Mesh, address: str) -> None:
     stage.api(1).put("/v1/agent/service/deregister/store-2")
-    assert wait_until(lambda: not call(address), TIMEOUT_S), "it gets no new calls"
+    wait_until(lambda: not call(address), TIMEOUT_S, explain=lambda: "it gets no new calls")
 
 
 def is_closed(line: Line, within_s: float = TIMEOUT_S) -> bool:
-    return bool(wait_until(lambda: not line.ask(), within_s))
+    return any(not line.ask() for _ in polls(within_s))
 
 
 @with_both_proxies
@@ -101,7 +102,7 @@ def test_a_drain_ends_by_a_new_registration_its_timeout_or_a_revocation(stage: M
 
         def register() -> None:
             stage.api(1).put("/v1/agent/service/register", {"Name": "store", "ID": "store-2", "Port": port})
-            assert wait_until(lambda: call(store), TIMEOUT_S)
+            wait_until(lambda: call(store), TIMEOUT_S)
 
         with connected(store) as line:
             deregister(stage, store)
@@ -121,7 +122,7 @@ def test_a_drain_ends_by_a_new_registration_its_timeout_or_a_revocation(stage: M
 def test_a_restarted_agent_ends_a_drain_that_it_cannot_follow(stage: Mesh, kind: str) -> None:
     with shop_and_store(stage, kind) as store, connected(store) as line:
         deregister(stage, store)
-        assert wait_until(lambda: stage.api(1).get("/v1/agent/open-calls").json()[0]["Calls"], TIMEOUT_S)
+        wait_until(lambda: stage.api(1).get("/v1/agent/open-calls").json()[0]["Calls"], TIMEOUT_S)
         stage.cluster("kill", "client-2")
         assert line.ask()
         stage.cluster("start", "client-2")
@@ -146,7 +147,7 @@ def test_drain_waits_for_a_connection_and_undrain_for_a_call(stage: Mesh, kind: 
         assert "store-2 is healthy, but has received no call" in result.stderr
         with ThreadPoolExecutor(1) as pool:
             undrain = pool.submit(stage.lictor, "undrain", "store-2", host=1)
-            assert wait_until(lambda: call(store) and undrain.done(), TIMEOUT_S)
+            wait_until(lambda: call(store) and undrain.done(), TIMEOUT_S)
             assert undrain.result().stdout == "Back in service: store-2\n"
 
 
@@ -159,7 +160,7 @@ def test_drain_waits_for_requests_but_not_for_idle_connections(stage: Mesh, kind
         stand(stage, kind, "site", port)
         stand(stage, kind, "shop", 0, "-upstreams", "site")
         site = upstream(stage, "shop-1", "site")
-        assert wait_until(lambda: http_call(site, "GET", "/")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: http_call(site, "GET", "/")[0] == 200, TIMEOUT_S)
         with closing(Stream(site, "/stream")):
             assert http_call(site, "GET", "/")[0] == 200
             (row,) = json.loads(stage.lictor("drain", "site-1", "-json", "-timeout", "0s", may_fail=True).stdout)
@@ -177,22 +178,22 @@ def test_envoy_keeps_tcp_connections_across_settings_and_routes(stage: Mesh) -> 
         ):
             assert "Envoy" not in about_timeout
             assert "changing AccessLogs makes the Envoy sidecars of shop and store close any HTTP" in about_logs
-            assert wait_until(log.exists, TIMEOUT_S)
+            wait_until(log.exists, TIMEOUT_S)
             assert call(store)
         with entry(stage, "service-resolver", "store", Redirect={"Service": "elsewhere"}):
-            assert wait_until(lambda: not call(store), TIMEOUT_S)
+            wait_until(lambda: not call(store), TIMEOUT_S)
             assert not is_closed(line, CUT_S)
             stage.api().put("/v1/connect/revocations", {"Kind": "service", "Value": "store"})
             assert is_closed(line)
         stage.api().write("DELETE", "/v1/connect/revocations", params={"kind": "service", "value": "store"})
-        assert wait_until(lambda: call(store), TIMEOUT_S)
+        wait_until(lambda: call(store), TIMEOUT_S)
 
 
 def test_undrain_does_not_trust_a_check_from_before_the_restart(stage: Mesh) -> None:
     with echo() as port:
         check = {"Name": "listens", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
         stage.api().put("/v1/agent/service/register", {"Name": "slow", "Port": port, "Check": check})
-        assert wait_until(lambda: stage.api().get("/v1/health/service/slow?passing").json(), TIMEOUT_S)
+        wait_until(lambda: stage.api().get("/v1/health/service/slow?passing").json(), TIMEOUT_S)
         assert "cannot be awaited without a running sidecar" in stage.lictor("drain", "slow").stderr
     assert (
         "slow has critical checks: listens" in stage.lictor("undrain", "slow", "-timeout", "0s", may_fail=True).stderr

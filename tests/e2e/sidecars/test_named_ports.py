@@ -24,9 +24,10 @@ from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes import released
 from tests.support.nodes.federation import Datacenter
-from tests.support.nodes.peering import clusters, export, peer, wait_until
+from tests.support.nodes.peering import clusters, export, peer
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 from tests.support.sidecars.agentless import App, naming
 from tests.support.sidecars.linked_mesh import Connection, Workload, allow
 from tests.support.sidecars.reserved_plan import with_reserved_ports
@@ -128,29 +129,29 @@ async def test_each_port_has_its_protocol_and_its_intention(tmp_path: Path, from
 
         # Both instances respond on one connection only if the caller's sidecar knows the port's protocol.
         for name in ("api", "api-http"):
-            await wait_until(partial(texts, at[name]), {"one http parsed", "two http parsed"})
-        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc", b"two grpc"})
+            await eventually(partial(texts, at[name]), equals={"one http parsed", "two http parsed"})
+        await eventually(partial(grpc_versions, at["api-grpc"]), equals={b"one grpc", b"two grpc"})
         assert {await ask(at["api-db"]) for _ in range(10)} == {"one db"}
         assert await ask(at["api-admin"]) == ""
 
         connection = await caller.connect("api-db")
         assert await connection.ask() == "one db"
         await allow(eu, "web", "api", Ports=["http", "db"], **source)
-        await wait_until(partial(grpc_versions, at["api-grpc"]), set())
+        await eventually(partial(grpc_versions, at["api-grpc"]), equals=set())
         assert await connection.ask() == "one db"
         assert await texts(at["api"]) == {"one http parsed", "two http parsed"}
         await allow(eu, "web", "api", Ports=["grpc", "http"], **source)
         await connection.closed()
-        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc", b"two grpc"})
+        await eventually(partial(grpc_versions, at["api-grpc"]), equals={b"one grpc", b"two grpc"})
 
         await allow(eu, "web", "api", **source)
-        await wait_until(partial(ask, at["api-db"]), "one db")
+        await eventually(partial(ask, at["api-db"]), equals="one db")
         connection = await caller.connect("api-db")
         assert await connection.ask() == "one db"
         await register(eu, "one", ports[:2])
         await connection.closed()
         await register(eu, "one", ports)
-        await wait_until(partial(ask, at["api-db"]), "one db")
+        await eventually(partial(ask, at["api-db"]), equals="one db")
 
 
 async def test_routing_and_diagnosis(tmp_path: Path) -> None:
@@ -182,7 +183,7 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         await poll(partial(ask, at["api-db"]), bool)
         await allow(eu, "web", "api", Action="", Permissions=[{"Action": "allow", "HTTP": {"PathPrefix": "/"}}])
         assert "its protocol is tcp" in await why(eu, "denied", "db")
-        await wait_until(partial(ask, at["api-db"]), "")
+        await eventually(partial(ask, at["api-db"]), equals="")
         assert await texts(at["api-db"]) == set(), "the request is not parsed and forwarded"
 
         # A splitter applies only to the default port, also where an upstream names it. A resolver applies to all.
@@ -190,8 +191,8 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         subsets = {id: {"Filter": f'Service.Proxy.DestinationServiceID == "{id}"'} for id in ("one", "two")}
         await set_entry(eu, "resolver", "api", Subsets=subsets, DefaultSubset="one")
         await set_entry(eu, "splitter", "api", Splits=[{"Weight": 100, "ServiceSubset": "two"}])
-        await wait_until(partial(texts, at["api-http"]), {"two http parsed"})
-        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc"})
+        await eventually(partial(texts, at["api-http"]), equals={"two http parsed"})
+        await eventually(partial(grpc_versions, at["api-grpc"]), equals={b"one grpc"})
 
         listeners = [{"Name": "web", "Port": web_port, "Protocol": "http"}]
         listeners += [{"Name": "db", "Port": tcp_port, "Protocol": "tcp"}]
@@ -208,18 +209,18 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         ):
             await eu.put("/v1/config", {"Name": "edge", **entry})
         await Workload(stack, eu, "edge").start(gateway="api-gateway", config={"bind_address": "127.0.0.1"})
-        await wait_until(partial(texts, web_port), {"two http parsed"})
-        await wait_until(partial(grpc_versions, web_port), {b"one grpc"})
-        await wait_until(partial(ask, tcp_port), "one db")
+        await eventually(partial(texts, web_port), equals={"two http parsed"})
+        await eventually(partial(grpc_versions, web_port), equals={b"one grpc"})
+        await eventually(partial(ask, tcp_port), equals="one db")
 
         # Each route is diagnosed at its own port.
         await allow(eu, "*", "api", Ports=["grpc", "db", "admn"])
-        await wait_until(partial(texts, web_port), {"403"})
+        await eventually(partial(texts, web_port), equals={"403"})
 
         async def causes() -> dict[str, str]:
             return {row.get("ServicePort", ""): row["Cause"] for row in await eu.get("/v1/mesh/outside/api")}
 
-        await wait_until(causes, {"": "denied", "grpc": "nothing", "db": "nothing"})
+        await eventually(causes, equals={"": "denied", "grpc": "nothing", "db": "nothing"})
         await Workload(stack, eu, "typo").start("api:grcp")
         await poll(
             lambda: eu.get("/v1/mesh/status"), lambda body: "port admn" in str(body) and "port grcp" in str(body)
@@ -233,7 +234,7 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         await eu.put("/v1/config", route)
         await poll(partial(texts, web_port), lambda seen: not any("http" in text or text == "403" for text in seen))
         await lictor(eu, "config delete -kind http-route -name edge")
-        await wait_until(partial(texts, web_port), {"404"})
+        await eventually(partial(texts, web_port), equals={"404"})
 
 
 async def test_a_running_sidecar_follows_its_apps_ports(tmp_path: Path) -> None:
@@ -245,9 +246,9 @@ async def test_a_running_sidecar_follows_its_apps_ports(tmp_path: Path) -> None:
         plan = SidecarPlan("api", "one", http["Port"], drain_s=0, preserved_fields={})
         await stack.enter_async_context(running(eu, plan))
         at = (await Workload(stack, eu, "web").start("api,api:db")).runner.ports.upstreams
-        await wait_until(partial(texts, at["api"]), {"one http"})
+        await eventually(partial(texts, at["api"]), equals={"one http"})
         await register(eu, "one", [http, db])
-        await wait_until(partial(ask, at["api-db"]), "one db")
+        await eventually(partial(ask, at["api-db"]), equals="one db")
 
         await start_api(stack, eu, "two", "http db")
         await register(eu, "one", [http | {"Default": False}, db | {"Default": True}])
@@ -262,8 +263,8 @@ async def test_a_running_sidecar_follows_its_apps_ports(tmp_path: Path) -> None:
         await eu.put("/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
         await set_entry(eu, "defaults", "api", MutualTLSMode="permissive")
         await register_plain(http | {"Port": plain_http}, db | {"Port": plain_db})
-        await wait_until(partial(texts, plain_http), {"one http"})
-        await wait_until(partial(ask, plain_db), "one db")
+        await eventually(partial(texts, plain_http), equals={"one http"})
+        await eventually(partial(ask, plain_db), equals="one db")
         connection = Connection(*await asyncio.open_connection("127.0.0.1", plain_db))
         stack.callback(connection.writer.close)
         assert await connection.ask() == "one db"
@@ -297,12 +298,12 @@ async def test_a_sidecar_of_0_4_0_serves_and_calls_only_default_ports(tmp_path: 
         await register_old(upstream)
         start_released_sidecar(stack, eu, "old", tmp_path / "old.log")
         at = (await Workload(stack, eu, "web").start("api,api:grpc,api:db")).runner.ports.upstreams
-        await wait_until(partial(texts, at["api"]), {"old http parsed"})
+        await eventually(partial(texts, at["api"]), equals={"old http parsed"})
         assert await ask(at["api-db"]) == ""
         assert "serves only its default port" in await why(eu, "unclear", "db")
 
         await start_api(stack, eu, "new")
-        await wait_until(partial(ask, at["api-db"]), "new db")
+        await eventually(partial(ask, at["api-db"]), equals="new db")
         assert {await ask(at["api-db"]) for _ in range(10)} == {"new db"}
         assert await grpc_versions(at["api-grpc"]) == {b"new grpc"}
 
@@ -312,10 +313,10 @@ async def test_a_sidecar_of_0_4_0_serves_and_calls_only_default_ports(tmp_path: 
             ("deny", ["http"], {"403"}),
         ):
             await allow(eu, "web", "api", Action=action, Ports=names)
-            await wait_until(partial(texts, at["api"]), expected)
+            await eventually(partial(texts, at["api"]), equals=expected)
 
         await allow(eu, "api", "api")
-        await wait_until(partial(texts, bind_port), {"old http parsed", "new http parsed"})
+        await eventually(partial(texts, bind_port), equals={"old http parsed", "new http parsed"})
         await register_old(upstream | {"DestinationPort": "db"})
         await poll(partial(texts, bind_port), lambda seen: not any("http" in text for text in seen))
         await poll(lambda: eu.get("/v1/mesh/status"), lambda body: "can call the port db" in str(body))
@@ -331,7 +332,7 @@ async def test_envoy_serves_and_calls_only_default_ports(tmp_path: Path) -> None
         upstreams: Any = {name: {"DestinationName": "api", "DestinationPort": name} for name in ("http", "db")}
         envoy = await EnvoyWorkload(stack, eu, "web").run(**upstreams)
         at = envoy.ports
-        await wait_until(partial(texts, at["http"]), {"one http"})
+        await eventually(partial(texts, at["http"]), equals={"one http"})
         assert await texts(at["db"]) == set()
         assert await ask(at["db"]) == ""
 
@@ -340,7 +341,7 @@ async def test_envoy_serves_and_calls_only_default_ports(tmp_path: Path) -> None
         await allow(eu, "client", "web")
         client = await Workload(stack, eu, "client").start("web:main,web:other")
         at = client.runner.ports.upstreams
-        await wait_until(partial(ask, at["web-main"]), f"web@{eu.name}")
+        await eventually(partial(ask, at["web-main"]), equals=f"web@{eu.name}")
         assert any(item.endpoints or item.targets for item in client.config.upstreams if item.name == "web-other")
         assert await ask(at["web-other"]) == ""
 

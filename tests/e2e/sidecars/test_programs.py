@@ -13,10 +13,9 @@ from pathlib import Path
 import pytest
 
 from cli.commands.demo.stage import is_listening
-from node.waiting import wait_until
 from tests.support.apps.postgres import postgres_as
 from tests.support.nodes.processes import Mesh, a_free_port, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.external
 
@@ -54,7 +53,7 @@ def test_curl(allowed: Mesh, tmp_path: Path) -> None:
     (tmp_path / "big").write_bytes(os.urandom(5_000_000))
     port = a_free_port()
     with running([sys.executable, "-m", "http.server", str(port), "--bind", "127.0.0.1", "-d", str(tmp_path)]):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         host, found = _through(allowed, port)
         _output("curl", "-sSf", "--retry", "5", "--retry-all-errors", "--retry-delay", "0", f"http://{host}:{found}/")
         _output("curl", "-sSf", "-o", str(tmp_path / "got"), f"http://{host}:{found}/big")
@@ -89,8 +88,8 @@ def test_a_sidecar_raises_its_own_file_limit_but_not_its_programs(allowed: Mesh,
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 1024), hard))
     try:
         with running([sys.executable, "-c", _ECHO.format(port=port)]):
-            assert wait_until(lambda: is_listening(port), PATIENCE_S)
-            assert wait_until(lambda: told.exists() and told.read_text() == "128\n", PATIENCE_S)
+            wait_until(lambda: is_listening(port))
+            wait_until(lambda: told.exists() and told.read_text() == "128\n")
             host, _, found = allowed.upstream("caller-1").partition(":")
             calls = []
             try:
@@ -109,12 +108,10 @@ def test_redis_cli(allowed: Mesh, tmp_path: Path) -> None:
     port = a_free_port()
     server = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(tmp_path)]
     with running(server):
-        assert wait_until(lambda: is_listening(port), PATIENCE_S)
+        wait_until(lambda: is_listening(port))
         host, found = _through(allowed, port)
         redis = ["redis-cli", "-h", host, "-p", found]
-        assert wait_until(
-            lambda: subprocess.run([*redis, "ping"], capture_output=True, check=False).stdout == b"PONG\n", PATIENCE_S
-        )
+        wait_until(lambda: subprocess.run([*redis, "ping"], capture_output=True, check=False).stdout == b"PONG\n")
         assert _output(*redis, "set", "who", "lictor") == "OK\n"
         assert _output(*redis, "get", "who") == "lictor\n"
         assert _output(*redis, "--raw", "eval", "return string.rep('x', 3000000)", "0").strip("\n") == "x" * 3_000_000
@@ -133,6 +130,6 @@ def test_psql(allowed: Mesh, tmp_path: Path) -> None:
         def answers() -> bool:
             return subprocess.run([*psql, "select 1"], capture_output=True, check=False).returncode == 0
 
-        assert wait_until(answers, PATIENCE_S)
+        wait_until(answers)
         assert _output(*psql, "select sum(n) from generate_series(1, 100000) n") == "5000050000\n"
         assert len(_output(*psql, "select repeat('x', 1000) from generate_series(1, 2000)")) == 2_002_000

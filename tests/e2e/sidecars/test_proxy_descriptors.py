@@ -14,7 +14,8 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.http.filter import App, simple
-from tests.support.sidecars.agentless import Mesh, naming, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, naming
 from tests.support.timing.loops import with_mesh
 
 
@@ -49,8 +50,8 @@ async def test_local_descriptor_exhaustion_is_not_blamed_on_an_instance(mesh: Me
                 call.sendall(bytes.fromhex("0000040105000000018286") + b"\x84\x81")
             else:
                 call.sendall(b"GET / HTTP/1.1\r\nHost: b\r\n\r\n")
-            await until(lambda: upstream.router.telemetry.stats.total == 1)
-            await until(lambda: not upstream.connections or upstream.http_counters.latency_count == 1)
+            await eventually(lambda: upstream.router.telemetry.stats.total == 1)
+            await eventually(lambda: not upstream.connections or upstream.http_counters.latency_count == 1)
     (instance,) = upstream.cluster.balancer.instances.values()
     assert (instance.failures, instance.ejections, instance.active) == (0, 0, 0)
     if protocol == "tcp":
@@ -103,6 +104,6 @@ async def test_a_certificate_is_renewed_once_descriptors_are_available(
         assert client.sidecar.config.material is before
         writer.write(b"still\n")
         assert await asyncio.wait_for(reader.readline(), 10) == b"still\n"
-    await until(lambda: client.sidecar.config.material is not before)
+    await eventually(lambda: client.sidecar.config.material is not before)
     assert await client.ask() == b"hi\n"
     writer.close()

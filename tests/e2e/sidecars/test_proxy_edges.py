@@ -24,8 +24,8 @@ from raftstate.model.proxy.sidecar import key_of
 from raftstate.model.values.identity import Identity
 from tests.support.http.filter import App as HttpApp
 from tests.support.http.filter import simple
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.tls_peers import context
 
@@ -58,7 +58,7 @@ async def test_reading_resumes_when_a_call_moves_away_from_a_stalled_instance(me
     session.core.blocked = True  # as when the peer reads nothing and its socket is full
     reader, writer = await client.dial()
     writer.write(b"one ")
-    await until(lambda: stream_is_full(client))
+    await eventually(lambda: stream_is_full(client))
     await client.route("backend", first.endpoint, spare)
     session.kill(StreamClosed("it was lost"))
     writer.write(b"two\n")
@@ -100,7 +100,7 @@ async def test_an_unsent_request_is_retried_elsewhere_whatever_its_method(mesh: 
     session.core.blocked = True
     reader, writer = await client.dial()
     writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody")
-    await until(lambda: bool(session.core.waiting))
+    await eventually(lambda: bool(session.core.waiting))
     (stream,) = session.core.streams.values()
     stream.data_sent = sent
     await client.route("backend", first.endpoint, other.endpoint, protocol="http")
@@ -144,9 +144,9 @@ async def test_buffering_for_a_slow_third_party_peer_stays_small_after_a_backlog
     with socket.create_connection(("127.0.0.1", client.ports.upstreams["backend"])) as app:
         app.setblocking(False)
         sending = asyncio.create_task(loop.sock_sendall(app, sent))
-        await until(lambda: bool(client.sidecar.upstreams.by_name["backend"].connections))
+        await eventually(lambda: bool(client.sidecar.upstreams.by_name["backend"].connections))
         call = call_of(client)
-        await until(lambda: call._paused)
+        await eventually(lambda: call._paused)
         sock, _ = await loop.sock_accept(listener)
         reading = asyncio.Event()
         received = bytearray()
@@ -168,14 +168,14 @@ async def test_buffering_for_a_slow_third_party_peer_stays_small_after_a_backlog
             ssl=tls,
         )
         transport = cast(TcpTransport, call.app.transport)
-        await until(lambda: sending.done() or (bool(made) and made[0].joined and not transport.is_reading()))
+        await eventually(lambda: sending.done() or (bool(made) and made[0].joined and not transport.is_reading()))
         assert not sending.done()
         assert made[0].transport.get_write_buffer_size() < 1 << 20  # type: ignore[attr-defined]
         made[0].room(1 << 20)
         reading.set()
         await asyncio.wait_for(sending, 30)
         app.shutdown(socket.SHUT_WR)
-        await until(lambda: len(received) == len(sent), 30)
+        await eventually(lambda: len(received) == len(sent), 30)
         assert received == sent
         await asyncio.gather(*serving)
     listener.close()
@@ -203,10 +203,10 @@ async def test_a_caller_can_send_only_a_little_while_the_local_app_is_being_conn
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % size + bytes(size))
         public = server.sidecar._mesh
         assert public is not None
-        await until(lambda: bool(server.sidecar._inbound.live.all))
+        await eventually(lambda: bool(server.sidecar._inbound.live.all))
         (caller,) = public.callers
         transport = cast(TlsTransport, caller.transport)
-        await until(lambda: caller.received > size or not transport.is_reading())
+        await eventually(lambda: caller.received > size or not transport.is_reading())
         assert caller.received < 1 << 20
         # It goes on when the app does.
         for each in held:
@@ -249,7 +249,7 @@ async def test_the_shared_timeout_clock_survives_a_failing_callback(
         raise RuntimeError("a bug")
 
     monkeypatch.setattr(client.sidecar, "_tick", fail)
-    await until(lambda: len(ticks) > 1)
+    await eventually(lambda: len(ticks) > 1)
     assert "the job timers failed" in caplog.text
 
 
@@ -283,7 +283,7 @@ async def test_a_frame_before_admission_ends_only_that_stream(mesh: Mesh, wrong:
     reader, writer = await client.dial()
     sock, address = await asyncio.get_running_loop().sock_accept(listener)
     transport.accepted(sock.detach(), address)
-    await until(lambda: bool(streams))
+    await eventually(lambda: bool(streams))
     await client.route("backend", bad, server.endpoint)
     (stream,) = streams
     if wrong == "data":
@@ -291,7 +291,7 @@ async def test_a_frame_before_admission_ends_only_that_stream(mesh: Mesh, wrong:
         stream.write(b"and again")
     else:
         stream.write_eof()
-    await until(lambda: stream.closed)
+    await eventually(lambda: stream.closed)
     stream.accept()
     writer.write(b"hi\n")
     async with asyncio.timeout(WAIT_S):

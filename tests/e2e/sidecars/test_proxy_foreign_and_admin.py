@@ -15,8 +15,8 @@ from proxy.identity.contexts import build_material
 from proxy.net.poller import Poller
 from proxy.net.tls import TlsTransport
 from raftstate.model.rows.certificates import Revocation
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Mesh, digest, hang_up, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Mesh, digest, hang_up
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.tls_peers import context
 
@@ -52,9 +52,9 @@ async def test_a_third_party_upstream_is_dialled_once_per_connection(mesh: Mesh)
     assert digest(await asyncio.wait_for(reader.readexactly(len(data)), 10)) == digest(data)
     await hang_up(writer)
     pair = client.sidecar.metrics.pair("outbound", "web", "backend")
-    await until(lambda: pair.active == 0)
+    await eventually(lambda: pair.active == 0)
     assert pair.bytes_in >= len(data)
-    await until(lambda: not client.sidecar.context.pool._non_mux)
+    await eventually(lambda: not client.sidecar.context.pool._non_mux)
     listener.close()
 
 
@@ -103,14 +103,14 @@ async def test_a_call_to_a_third_party_peer_supports_half_close(mesh: Mesh) -> N
         writer.write(b"question")
         writer.write_eof()
         foreign = await accepting
-        await until(lambda: foreign.ended)
+        await eventually(lambda: foreign.ended)
         assert foreign.data == b"question"
         foreign.write(b"ans")
         assert await reader.readexactly(3) == b"ans"
         foreign.write(b"wer")
         foreign.write_eof()
         assert await reader.read() == b"wer"
-        await until(lambda: foreign.lost)
+        await eventually(lambda: foreign.lost)
         await hang_up(writer)
         # The foreign app ends first, and is told the rest.
         accepting = asyncio.create_task(accept())
@@ -121,13 +121,13 @@ async def test_a_call_to_a_third_party_peer_supports_half_close(mesh: Mesh) -> N
         foreign.write_eof()
         assert await reader.read() == b"bye"
         writer.write(b", two")
-        await until(lambda: foreign.data == b"one, two")
+        await eventually(lambda: foreign.data == b"one, two")
         assert not foreign.ended
         writer.write_eof()
-        await until(lambda: foreign.ended and foreign.lost)
+        await eventually(lambda: foreign.ended and foreign.lost)
         await hang_up(writer)
-    await until(lambda: not client.sidecar.context.pool._non_mux)
-    await until(lambda: client.sidecar.live_calls() == 0)
+    await eventually(lambda: not client.sidecar.context.pool._non_mux)
+    await eventually(lambda: client.sidecar.live_calls() == 0)
     listener.close()
     poller.close()
 
@@ -165,18 +165,18 @@ async def test_a_call_from_a_third_party_peer_supports_half_close(mesh: Mesh) ->
         for early in (False, True):  # the end may come with the handshake's last bytes
             foreign = await call(b"caller first\n")
             if not early:
-                await until(lambda: bool(server.sidecar.live_calls()))
+                await eventually(lambda: bool(server.sidecar.live_calls()))
             foreign.write_eof()
-            await until(lambda: foreign.lost)  # noqa: B023 - awaited here
+            await eventually(lambda: foreign.lost)  # noqa: B023 - awaited here
             assert foreign.data == b"answer"
         foreign = await call(b"app first\n")
-        await until(lambda: foreign.ended)
+        await eventually(lambda: foreign.ended)
         assert foreign.data == b"bye"
         foreign.write(b"the rest")
         foreign.write_eof()
-        await until(lambda: foreign.lost)
-    await until(lambda: heard == [b"", b"", b"the rest"])
-    await until(lambda: server.sidecar.live_calls() == 0)
+        await eventually(lambda: foreign.lost)
+    await eventually(lambda: heard == [b"", b"", b"the rest"])
+    await eventually(lambda: server.sidecar.live_calls() == 0)
     poller.close()
 
 
@@ -268,7 +268,7 @@ async def test_the_admin_endpoint_shows_everything_except_keys(mesh: Mesh) -> No
             assert answer.status == 400
         async with http.post(f"{base}/drain?timeout_s=1") as answer:
             assert answer.status == 200
-    await until(lambda: server.sidecar.draining)
+    await eventually(lambda: server.sidecar.draining)
     assert await client.ask() == b""
 
 

@@ -18,7 +18,8 @@ from tests.support.apps.grpc_echo import GrpcEcho
 from tests.support.http.filter import App, Seen, simple
 from tests.support.http.outbound import ask, fleet, get
 from tests.support.http.raw_grpc import METHODS
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.sidecars.garbage import at_rest, left_to_the_collector, nothing_left_to_the_collector
 from tests.support.timing.loops import with_mesh
 
@@ -31,7 +32,9 @@ async def renew(*members: Member) -> None:
         await member.push(leaf=member.mesh.ca.leaf(member.service, member.instance))
         for upstream in member.sidecar.upstreams.by_name.values():
             upstream.sweep()  # as every half minute
-    await until(lambda: not any(session.core.draining for m in members for session in m.sidecar.context.pool._live))
+    await eventually(
+        lambda: not any(session.core.draining for m in members for session in m.sidecar.context.pool._live)
+    )
 
 
 def test_the_leak_check_detects_a_reference_cycle() -> None:
@@ -60,7 +63,7 @@ async def test_connections_and_sessions_are_freed(mesh: Mesh) -> None:
             assert await client.ask() == b""
             await server.allow("web")
             await renew(client)
-        await until(lambda: at_rest(client, server))
+        await eventually(lambda: at_rest(client, server))
 
 
 @with_mesh
@@ -76,7 +79,7 @@ async def test_failed_connection_attempts_are_freed(mesh: Mesh) -> None:
             assert await client.ask() == b""
             await client.route("backend", server.endpoint)
             assert await client.ask() == b"hi\n"
-        await until(lambda: at_rest(client, server))
+        await eventually(lambda: at_rest(client, server))
 
 
 @with_mesh
@@ -88,7 +91,7 @@ async def test_a_connection_that_its_app_resets_is_freed(mesh: Mesh) -> None:
             _, writer = await client.talk()
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
             writer.transport.abort()
-            await until(lambda: at_rest(client, server))
+            await eventually(lambda: at_rest(client, server))
 
 
 @with_mesh
@@ -104,9 +107,9 @@ async def test_http_connections_and_pooled_streams_are_freed(mesh: Mesh) -> None
             await server.allow("web")
             assert await ask(client, get()) == [(200, b"0")]
             await renew(client)
-        await until(lambda: at_rest(client))
+        await eventually(lambda: at_rest(client))
         server.sidecar._inbound.http.drain()  # connections to the app are kept by their calls' streams
-        await until(lambda: at_rest(server))
+        await eventually(lambda: at_rest(server))
 
 
 @with_mesh
@@ -124,7 +127,7 @@ async def test_upgraded_connections_are_freed(mesh: Mesh) -> None:
             assert re.search(rb"^HTTP/1.1 101 ", await reader.readuntil(b"\r\n\r\n"))
             assert await reader.readline() == b"early\n"
             await hang_up(writer)
-            await until(lambda: at_rest(client, server))
+            await eventually(lambda: at_rest(client, server))
 
 
 async def test_http2_connections_and_links_are_freed() -> None:
@@ -153,7 +156,7 @@ async def test_http2_connections_and_links_are_freed() -> None:
             for _ in range(TIMES):
                 await call()
                 await renew(client)
-            await until(lambda: at_rest(client, server))
+            await eventually(lambda: at_rest(client, server))
 
 
 def _speaking(member: Member, protocol: str) -> object:

@@ -18,7 +18,8 @@ from proxy.mux.session import MuxSession
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory
 from proxy.router import tcp as tcp_call
 from tests.support.http.sidecar_requests import Backend, request
-from tests.support.sidecars.agentless import WAIT_S, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import WAIT_S, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -29,13 +30,13 @@ async def test_many_idle_connections(mesh: Mesh) -> None:
     for _ in range(1000):
         held.append(await client.dial())
     pair = server.sidecar.metrics.pair("inbound", "web", "backend")
-    await until(lambda: pair.active == 1000)
+    await eventually(lambda: pair.active == 1000)
     for reader, writer in held[::100]:
         writer.write(b"still there\n")
         assert await reader.readline() == b"still there\n"
     for _, writer in held:
         writer.close()
-    await until(lambda: pair.active == 0)
+    await eventually(lambda: pair.active == 0)
 
 
 @with_mesh
@@ -45,8 +46,8 @@ async def test_client_that_vanishes_frees_everything(mesh: Mesh) -> None:
         _, writer = await client.dial()
         writer.write(b"hello\n")
         writer.transport.abort()
-    await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
-    await until(lambda: not any(session.core.streams for session in server.sidecar._mesh.sessions))
+    await eventually(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
+    await eventually(lambda: not any(session.core.streams for session in server.sidecar._mesh.sessions))
 
 
 @with_mesh
@@ -59,15 +60,15 @@ async def test_a_finished_call_leaks_nothing(mesh: Mesh) -> None:
 
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
-    await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
+    await eventually(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
     before = alive()
     for _ in range(30):
         assert await client.ask() == b"hi\n"
     await server.push(intentions=())
     for _ in range(5):
         assert await client.ask() == b""
-    await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
-    await until(lambda: alive() <= before)
+    await eventually(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
+    await eventually(lambda: alive() <= before)
     assert len(server.sidecar.context.tasks) <= 4
 
 
@@ -91,7 +92,7 @@ async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pyte
     for budget in budgets:
         ProcessMemory(limit).share([budget])
     slow = [await client.dial() for _ in range(count)]
-    await until(lambda: server.sidecar.live_calls() == count)
+    await eventually(lambda: server.sidecar.live_calls() == count)
     for call in client.sidecar.upstreams.by_name["backend"].connections:
         call.app.transport.limit_unsent(1)  # type: ignore[attr-defined]  # or the kernel would take all of it
     (session,) = server.sidecar._mesh.sessions  # type: ignore[union-attr]
@@ -99,8 +100,10 @@ async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pyte
         writer.transport.pause_reading()  # type: ignore[attr-defined]
         writer.write(b"download\n")
     (receiver,) = client.sidecar.context.pool._live
-    await until(lambda: not any(stream._window.reading for stream in receiver.core.streams.values()))
-    await until(lambda: all(stream.pending and not stream._credit.left for stream in session.core.streams.values()))
+    await eventually(lambda: not any(stream._window.reading for stream in receiver.core.streams.values()))
+    await eventually(
+        lambda: all(stream.pending and not stream._credit.left for stream in session.core.streams.values())
+    )
     assert 0 < max(budget.used for budget in budgets) <= limit + count * MIN_WINDOW_BYTES
 
     for _, writer in slow:
@@ -108,7 +111,7 @@ async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pyte
     for reader, writer in slow:
         assert await reader.read() == DOWNLOAD + b"end\n"
         writer.close()
-    await until(lambda: not any(budget.used or budget.granted for budget in budgets))
+    await eventually(lambda: not any(budget.used or budget.granted for budget in budgets))
 
 
 @with_mesh
@@ -127,7 +130,7 @@ async def test_a_slow_reader_does_not_stall_the_next_user_of_its_pooled_stream(m
     await client.route("backend", server.endpoint, protocol="http")
     slow_reader, slow_writer = await client.dial()
     slow_writer.write(b"GET / HTTP/1.1\r\nHost: backend\r\n\r\n")
-    await until(asked.is_set)
+    await eventually(asked.is_set)
     (connection,) = client.sidecar.upstreams.by_name["backend"].connections
     connection.pause_writing()  # type: ignore[attr-defined]  # as when its socket is full
     may_respond.set()
@@ -193,8 +196,8 @@ async def test_a_lost_session_and_a_replaced_certificate_are_freed_without_the_c
         del sessions, session
         assert _marked_in_memory() == 2 * 2
         await client.push(leaf=mesh.ca.leaf("web", "web-1"))  # a session with the old certificate is retired
-        await until(lambda: _marked_in_memory() == 0)
+        await eventually(lambda: _marked_in_memory() == 0)
         assert await client.ask() == b"hi\n"
-        await until(lambda: context() is None)
+        await eventually(lambda: context() is None)
     finally:
         gc.enable()

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from proxy.router import tcp as tcp_call
-from tests.support.promises import PATIENCE_S, promptly
-from tests.support.sidecars.agentless import Mesh, echo, hang_up, naming, until
+from tests.support.promises import PATIENCE_S, eventually, promptly
+from tests.support.sidecars.agentless import Mesh, echo, hang_up, naming
 from tests.support.timing.loops import with_mesh
 
 
@@ -127,4 +127,4 @@ async def test_an_unresponsive_instance_times_out(mesh: Mesh, monkeypatch: pytes
     client, server, _ = await mesh.pair()
     server.answer_no_stream()
     assert await client.ask(b"lost\n") == b""
-    await until(lambda: client.sidecar.live_calls() == 0)
+    await eventually(lambda: client.sidecar.live_calls() == 0)

@@ -15,7 +15,8 @@ from proxy.identity.contexts import HandshakeResult, build_material, handshake_r
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN
 from raftstate.model.proxy.sidecar import key_of
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 from tests.support.timing.loops import with_mesh
 from tests.support.trust.tls_peers import context
 
@@ -45,7 +46,7 @@ async def test_a_session_established_during_leaf_renewal_is_not_kept(
 
     at_the_end_of_the_handshake(monkeypatch, pool, renew)
     assert await client.ask() == b"hi\n"
-    await until(lambda: len(sessions._live) == 1)
+    await eventually(lambda: len(sessions._live) == 1)
     (session,) = sessions._live
     assert [session] == [each for peer in sessions._peers.values() for each in peer.sessions]
     assert await client.ask() == b"hi\n"
@@ -66,7 +67,7 @@ async def test_a_call_dials_again_if_a_leaf_renewal_closes_its_new_session(
         session = await dial(*arguments, **options)
         material = build_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
         sessions.configure_tls(material, mesh.ca.trust_domain, config.revoked)
-        await until(lambda: session.closed)
+        await eventually(lambda: session.closed)
         return session
 
     monkeypatch.setattr(sessions, "_try_dial", dial_then_renew)
@@ -82,7 +83,7 @@ async def test_a_session_established_while_its_instance_is_deregistered_is_disca
     at_the_end_of_the_handshake(monkeypatch, pool, lambda: sessions.drop(key, "it is gone"))
     with pytest.raises(ConnectFailed):
         await sessions.connect(key)
-    await until(lambda: not sessions._live)
+    await eventually(lambda: not sessions._live)
     assert sessions._peers == {}
 
 
@@ -100,8 +101,8 @@ async def test_a_handshake_that_completes_during_a_drain_does_not_delay_it(
 
     at_the_end_of_the_handshake(monkeypatch, listeners, drain)
     assert await client.ask() == b""
-    await until(lambda: not public.sessions, listeners.HANDSHAKE_TIMEOUT_S)
-    await until(lambda: not client.sidecar.context.pool._live)
+    await eventually(lambda: not public.sessions, listeners.HANDSHAKE_TIMEOUT_S)
+    await eventually(lambda: not client.sidecar.context.pool._live)
 
 
 @with_mesh
@@ -111,7 +112,7 @@ async def test_a_call_that_an_only_instance_refuses_as_draining_is_retried(
     client, server, _ = await mesh.pair()
     server.sidecar._inbound.drain()
     assert await client.ask() == b""
-    await until(lambda: "sidecar is draining; no more retries" in caplog.text)
+    await eventually(lambda: "sidecar is draining; no more retries" in caplog.text)
 
 
 @with_mesh
@@ -132,10 +133,10 @@ async def test_a_session_that_its_peer_closes_at_the_handshake_is_not_kept(mesh:
         tls.unwrap()
     writer.write(outgoing.read())  # the handshake's last flight, and the end
     metrics = server.sidecar.metrics.counters
-    await until(lambda: bool(metrics["lictor_sessions_opened_total", (("direction", "inbound"),)]))
+    await eventually(lambda: bool(metrics["lictor_sessions_opened_total", (("direction", "inbound"),)]))
     public = server.sidecar._mesh
     assert public is not None
-    await until(lambda: not public.sessions)
+    await eventually(lambda: not public.sessions)
     writer.transport.abort()
 
 
@@ -148,9 +149,9 @@ async def test_a_session_of_short_calls_is_not_idle(mesh: Mesh) -> None:
     for used in (True, True, False, True):
         if used:
             assert await client.ask() == b"hi\n"
-        await until(lambda: not session.core.streams)
+        await eventually(lambda: not session.core.streams)
         session._keepalive()
         if used:
             assert session.idle_s == 0
         else:
-            await until(lambda: session.idle_s > 0)
+            await eventually(lambda: session.idle_s > 0)

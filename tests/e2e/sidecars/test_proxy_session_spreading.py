@@ -8,7 +8,8 @@ import pytest
 
 from proxy.clusters import session_group, session_policy, session_pool
 from tests.support.http.sidecar_requests import Backend, request
-from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -26,9 +27,9 @@ async def test_pooled_requests_move_to_a_free_session_which_closes_when_unused(m
     await client.route("backend", server.endpoint, protocol=version)
     pool = client.sidecar.context.pool
     hanging = asyncio.ensure_future(request(client, version, path="/hang"))
-    await until(backend.hung.is_set)
+    await eventually(backend.hung.is_set)
     assert await request(client, version) == 200
-    await until(lambda: len(pool._live) == 2)
+    await eventually(lambda: len(pool._live) == 2)
     for _ in range(5):
         assert await request(client, version) == 200
     first, extra = pool._live
@@ -37,7 +38,7 @@ async def test_pooled_requests_move_to_a_free_session_which_closes_when_unused(m
     pool.sweep()
     pool.sweep()
     client.sidecar.upstreams.tick(0.0, sweep=True)
-    await until(lambda: list(pool._live) == [first])
+    await eventually(lambda: list(pool._live) == [first])
     hanging.cancel()
     await asyncio.gather(hanging, return_exceptions=True)
 
@@ -55,7 +56,7 @@ async def test_the_number_of_sessions_is_bounded(
     writers = []
     for _ in range(9):
         writers.append((await client.talk())[1])
-        await until(lambda: not pool._pending_extra)
+        await eventually(lambda: not pool._pending_extra)
     assert [(row["streams"], row["spread"]) for row in pool.describe()] == [(3, "distance")] * 3
     for writer in writers:
         await hang_up(writer)

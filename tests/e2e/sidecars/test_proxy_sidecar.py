@@ -14,8 +14,8 @@ from proxy.runtime.proxy import Proxy
 from raftstate.model.rows.certificates import Revocation
 from tests.support.http.filter import App as HttpApp
 from tests.support.http.filter import simple
-from tests.support.promises import PATIENCE_S, promptly
-from tests.support.sidecars.agentless import Mesh, digest, echo, hang_up, until
+from tests.support.promises import PATIENCE_S, eventually, promptly
+from tests.support.sidecars.agentless import Mesh, digest, echo, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -127,7 +127,7 @@ async def test_slow_reader_delays_nobody(mesh: Mesh) -> None:
     _, slow = await client.dial()
     slow.write(b"flood\n")
     pair = server.sidecar.metrics.pair("inbound", "web", "backend")
-    await until(lambda: pair.active == 1)
+    await eventually(lambda: pair.active == 1)
     for _ in range(20):
         async with promptly(2.0):
             assert await client.ask(b"now\n") == b"quick\n"
@@ -205,7 +205,7 @@ async def test_renewed_leaf_and_rotated_root_drop_nothing(mesh: Mesh) -> None:
     assert await reader.readline() == b"two\n"
     assert await client.ask() == b"hi\n"
     await hang_up(writer)
-    await until(lambda: len(server.sidecar._mesh.sessions) == 1)  # type: ignore[union-attr]
+    await eventually(lambda: len(server.sidecar._mesh.sessions) == 1)  # type: ignore[union-attr]
 
 
 @with_mesh
@@ -213,12 +213,12 @@ async def test_draining_lets_calls_finish_and_accepts_no_new_ones(mesh: Mesh) ->
     client, server, _ = await mesh.pair()
     reader, writer = await client.talk()
     server.sidecar.start_drain(5)
-    await until(lambda: server.sidecar.draining)
+    await eventually(lambda: server.sidecar.draining)
     assert await client.ask() == b""
     writer.write(b"two\n")
     assert await reader.readline() == b"two\n"
     await hang_up(writer)
-    await until(lambda: server._running is not None and server._running.done())
+    await eventually(lambda: server._running is not None and server._running.done())
 
 
 @with_mesh
@@ -235,7 +235,7 @@ async def test_app_aborts_are_propagated(mesh: Mesh) -> None:
     with contextlib.suppress(ConnectionError):
         assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b""
     await hang_up(writer)
-    await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
+    await eventually(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
 
 
 @with_mesh
@@ -271,7 +271,7 @@ async def test_a_session_measures_its_round_trip_time(mesh: Mesh) -> None:
     assert await client.ask() == b"hi\n"
     sessions = [*client.sidecar.context.pool._live, *server.sidecar._mesh.sessions]  # type: ignore[union-attr]
     assert len(sessions) == 2
-    await until(lambda: all(session.core.pongs >= 4 for session in sessions))
+    await eventually(lambda: all(session.core.pongs >= 4 for session in sessions))
     for session in sessions:
         assert 0 < session.round_trip_s < 5
         assert session.core.growth.window_max == window_for(session.round_trip_s)

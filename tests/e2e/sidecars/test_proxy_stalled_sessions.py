@@ -17,7 +17,7 @@ from proxy.net.small_segments import has_small_segments
 from raftstate.model.proxy.sidecar import key_of
 from raftstate.model.rows.mesh_gateway import REMOTE, GatewayPath, RoutedName
 from tests.support.promises import eventually
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming, until
+from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming
 from tests.support.sidecars.stalls import Path
 from tests.support.timing.loops import with_mesh
 
@@ -89,10 +89,10 @@ async def test_the_only_instance_keeps_its_calls_during_a_pause(mesh: Mesh, capl
     assert await client.ask() == b"near\n"
     near.passing.clear()
     first = asyncio.ensure_future(client.ask())
-    await until(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
+    await eventually(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
     assert "ejected" not in caplog.text
     second = asyncio.ensure_future(client.ask())
-    await until(lambda: client.sidecar.live_calls() == 2)
+    await eventually(lambda: client.sidecar.live_calls() == 2)
     near.passing.set()
     assert [await first, await second] == [b"near\n"] * 2
 
@@ -105,7 +105,7 @@ async def test_a_silent_peer_gets_one_handshake_however_many_calls_wait(mesh: Me
     session = await pool.connect(key)
     near.passing.clear()
     session._keepalive()
-    await until(lambda: bool(pool.reconnector.unresponsive))
+    await eventually(lambda: bool(pool.reconnector.unresponsive))
     for _ in range(3):
         with pytest.raises(ConnectFailed, match=r"did not respond in 0\.2 s"):
             await pool.connect(key, 0.2)
@@ -166,7 +166,7 @@ async def test_a_stalled_session_is_replaced_through_another_gateway(mesh: Mesh)
     (used,) = (path for path in gateways.values() if path.connections)
     used.passing.clear()
     old._keepalive()
-    await until(lambda: pool.ready(key) not in (old, None), LEAVE_S)
+    await eventually(lambda: pool.ready(key) not in (old, None), LEAVE_S)
     assert (one.connections, other.connections) == (1, 1), "the silent gateway is not tried first"
 
 
@@ -179,7 +179,7 @@ async def test_after_a_connect_timeout_no_call_tests_the_path(mesh: Mesh, monkey
     near.passing.clear()
     with pytest.raises(ConnectFailed):
         await pool.connect(key_of(near.endpoint), 0.2)
-    await until(lambda: bool(pool.reconnector.unresponsive))
+    await eventually(lambda: bool(pool.reconnector.unresponsive))
     assert await asyncio.wait_for(client.ask(), LEAVE_S / 2) == b"far\n"
 
     await client.route("backend", far.endpoint)
@@ -213,9 +213,9 @@ async def test_a_call_during_a_stall_waits_for_a_new_session_with_small_packets(
     near.first_passing = near.connections
     near.passing.clear()
     old._keepalive()
-    await until(lambda: old.is_stalled)
+    await eventually(lambda: old.is_stalled)
     call = asyncio.ensure_future(client.ask())
-    await until(lambda: pool._peers[key_of(near.endpoint)]._changed is not None)
+    await eventually(lambda: pool._peers[key_of(near.endpoint)]._changed is not None)
     near.passing.set()
     assert await call == b"near\n"
     assert has_small_segments(list(pool._live)[-1]._transport._tcp._fd)

@@ -18,7 +18,8 @@ from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Metrics, merged
 from proxy.workers.supervisor import WorkerGroup
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Member, Mesh, echo, hang_up, naming, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, echo, hang_up, naming
 from tests.support.timing.loops import with_mesh
 
 pytestmark = pytest.mark.slow
@@ -100,7 +101,7 @@ async def test_dead_workers_are_replaced_with_fully_configured_ones_and_stop_on_
         os.kill(pid, signal.SIGKILL)
     # The listening sockets outlive them: who comes now waits, and is served by those started in their place.
     waiting = asyncio.get_running_loop().create_task(client.ask())
-    await until(lambda: group.ready and not set(before) & set(group.pool.pids), 60)
+    await eventually(lambda: group.ready and not set(before) & set(group.pool.pids), 60)
     assert group.pool.restarts == 2
     await waiting
     assert [await client.ask() for _ in range(20)] == [b"hi\n"] * 20
@@ -113,10 +114,7 @@ async def test_dead_workers_are_replaced_with_fully_configured_ones_and_stop_on_
     await server.push(registered=False)
     for pid in (known := group.pool.pids):
         os.kill(pid, signal.SIGKILL)  # the next ones must know of it too
-    await until(
-        lambda: len(set(group.pool.pids) - set(known)) == 2 == len(group.pool.serving),
-        60,
-    )
+    await eventually(lambda: len(set(group.pool.pids) - set(known)) == 2 == len(group.pool.serving), 60)
     assert (await client.ask(), group.ready) == (b"", False)
     await server.push(registered=True)
     assert group.ready
@@ -127,7 +125,7 @@ async def test_dead_workers_are_replaced_with_fully_configured_ones_and_stop_on_
     reader, writer = await client.talk()
     pids = group.pool.pids
     draining = asyncio.get_running_loop().create_task(group.drain(30))
-    await until(lambda: group.draining)
+    await eventually(lambda: group.draining)
     writer.write(b"two\n")
     assert await reader.readline() == b"two\n"
     # Each worker closes its sockets when it has heard of it: until then one may still be let in.
@@ -155,7 +153,7 @@ async def test_a_dead_worker_loses_only_its_own_connections_and_its_replacement_
         assert 0 < lost < 40
         kept_pid = group.pool.pids[1]
         os.kill(victim.process.pid, signal.SIGKILL)
-        await until(lambda: victim.exited)
+        await eventually(lambda: victim.exited)
         other = await mesh.app(naming("other"))
         moved = await mesh.member("backend", "backend-2", port=other.port)
         await moved.allow("web")
@@ -168,7 +166,7 @@ async def test_a_dead_worker_loses_only_its_own_connections_and_its_replacement_
                 dropped += 1
         assert dropped == lost
         await client.route("backend", server.endpoint, moved.endpoint)
-        await until(lambda: group.ready, 60)
+        await eventually(lambda: group.ready, 60)
         assert (group.pool.restarts, group.pool.pids[1]) == (1, kept_pid)
         await client.route("backend", moved.endpoint)  # which ends what still goes to the other instance
         assert {await client.ask() for _ in range(20)} == {b"other\n"}
@@ -185,12 +183,12 @@ async def test_a_worker_started_during_a_drain_does_not_delay_it(mesh: Mesh, mon
 
     async def as_the_drain_begins(*arguments: Any, **named: Any) -> Any:
         group.start_drain(60.0)
-        await until(lambda: group.draining)
+        await eventually(lambda: group.draining)
         return await connect(*arguments, **named)
 
     monkeypatch.setattr(asyncio, "open_connection", as_the_drain_begins)
     os.kill(group.pool.pids[0], signal.SIGKILL)
-    await until(group._closed.is_set, 30)
+    await eventually(group._closed.is_set, 30)
 
 
 @with_mesh
@@ -201,7 +199,7 @@ async def test_a_worker_exits_with_its_parent(mesh: Mesh) -> None:
     (worker,) = group.pool.workers.values()
     group.pool.stopping = True  # no replacement
     worker.link.close()
-    await until(lambda: worker.process.poll() is not None, 20)
+    await eventually(lambda: worker.process.poll() is not None, 20)
     assert worker.process.returncode == 0
 
 

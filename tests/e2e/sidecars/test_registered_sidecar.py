@@ -10,9 +10,8 @@ import pytest
 
 from cli.commands.demo.stage import app, is_listening
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -49,14 +48,14 @@ def test_a_sidecar_runs_as_registered_and_keeps_its_registration(lictor: Mesh, t
     for instance in ("answerer-1", "asker-1"):
         lictor.home(instance)
     with running([sys.executable, "-I", app("echo_server")], env=lictor.environment({"PORT": str(app_port)})):
-        assert wait_until(lambda: is_listening(app_port), PATIENCE_S)
+        wait_until(lambda: is_listening(app_port))
         lictor.sidecar("answerer-1", 1, ["-sidecar-for", "answerer-1"], {})
         lictor.sidecar("asker-1", 0, ["-sidecar-for", "asker-1"], {})
-        assert wait_until(lambda: "Hello" in lictor.call(f"localhost:{bind}").stdout, PATIENCE_S)
+        wait_until(lambda: "Hello" in lictor.call(f"localhost:{bind}").stdout)
         held = there.get("/v1/agent/service/answerer-1-sidecar-proxy").json()
         assert (held["Port"], held["Tags"], held["Meta"]) == (public, ["blue"], {"team": "a"})
         assert held["Proxy"]["Expose"]["Paths"][0]["ListenerPort"] == open_port
-        assert wait_until(lambda: is_listening(open_port), PATIENCE_S)
+        wait_until(lambda: is_listening(open_port))
         (kept,) = here.get("/v1/agent/service/asker-1-sidecar-proxy").json()["Proxy"]["Upstreams"]
         assert kept["Config"] == upstream["Config"]
 
@@ -67,9 +66,9 @@ def test_a_sidecar_runs_as_registered_and_keeps_its_registration(lictor: Mesh, t
             return [check["Status"] for check in checks if check["ServiceID"] == "answerer-1-sidecar-proxy"]
 
         # Its owner's registration stays, and says that nobody is there.
-        assert wait_until(lambda: "critical" in statuses(), PATIENCE_S), statuses()
+        wait_until(lambda: "critical" in statuses(), explain=statuses)
         lictor.sidecar("answerer-1", 1, ["-sidecar-for", "answerer-1"], {})
-        assert wait_until(lambda: "Hello" in lictor.call(f"localhost:{bind}").stdout, PATIENCE_S)
+        wait_until(lambda: "Hello" in lictor.call(f"localhost:{bind}").stdout)
     for name, host in (("asker", 0), ("answerer", 1)):
         lictor.end_background(f"{name}-1")
         lictor.lictor("services", "deregister", "-id", f"{name}-1", host=host)
@@ -99,11 +98,11 @@ def test_an_app_without_a_port_is_not_healthy_once_it_and_its_sidecar_were_kille
         return bool(lictor.api().get("/v1/health/service/job", {"passing": ""}).json())
 
     assert passing()
-    assert wait_until(lambda: psutil.Process(sidecar.pid).children(), PATIENCE_S)
+    wait_until(lambda: psutil.Process(sidecar.pid).children())
     for process in (*psutil.Process(sidecar.pid).children(), sidecar):
         process.kill()
-    assert wait_until(lambda: not passing(), 2 * PATIENCE_S)
+    wait_until(lambda: not passing(), 2 * PATIENCE_S)
     lictor.end_background("job-1")
 
     lictor.stand("job", "job-1", command=("true",))
-    assert wait_until(lambda: not lictor.api().get("/v1/health/service/job").json(), PATIENCE_S), "it takes its leave"
+    wait_until(lambda: not lictor.api().get("/v1/health/service/job").json(), explain=lambda: "it takes its leave")

@@ -18,12 +18,11 @@ import pytest
 from cli.errors import Rejected
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.nodes.dev_agent import running
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.system.managed import Calls, Managed, runs
 
 pytestmark = pytest.mark.slow
@@ -102,7 +101,7 @@ class SharedHost:
 
     def start_agent(self) -> None:
         self.host.shell(f"lictor setup join {self.host.flags}")
-        assert wait_until(lambda: all(map(self.pids().get, RING)), PATIENCE_S)
+        wait_until(lambda: all(map(self.pids().get, RING)))
 
     def upstream(self, name: str) -> int:
         return self.ports[name][1]
@@ -391,11 +390,9 @@ def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh:
 
     log = server.directory / "run/lictor-shared-proxy.log"
     mesh.register("stranger", server)
-    assert wait_until(
-        lambda: re.search(r"level=error .*\[stranger\] .*It uses no ACL token", log.read_text()), PATIENCE_S
-    )
+    wait_until(lambda: re.search(r"level=error .*\[stranger\] .*It uses no ACL token", log.read_text()))
     assert not is_listening(mesh.ports["stranger"][0])
-    assert wait_until(lambda: "no valid ACL token for it" in server.shell("lictor status || true"), PATIENCE_S)
+    wait_until(lambda: "no valid ACL token for it" in server.shell("lictor status || true"))
     assert "stranger are starting" not in server.shell("lictor status -json || true")
     for flags in ("-sidecar-for stranger", "envoy -bootstrap -proxy-id stranger-sidecar-proxy"):
         assert "no ACL token for stranger" in server.shell(f"lictor connect {flags}", status=1)
@@ -403,7 +400,7 @@ def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh:
         server.api(server.token("dns")).put("/v1/agent/connect/start-error/stranger-sidecar-proxy", {"Error": "x"})
 
     server.shell("lictor services remove job")
-    assert wait_until(lambda: not is_listening(second), PATIENCE_S)
+    wait_until(lambda: not is_listening(second))
     assert is_listening(public)
     assert (server.directory / "tokens/service/job").exists()
 
@@ -415,12 +412,12 @@ def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: SharedHost
     mesh.ports["late"][1] = port
     mesh.register("late")
     try:
-        assert wait_until(lambda: conflict in mesh.log(), PATIENCE_S)
+        wait_until(lambda: conflict in mesh.log())
         Background(host.directory).stop(Unit(AGENT_UNIT))
         mesh.start_agent()
         mesh.register("excluded")
         assert conflict in host.shell("lictor connect -sidecar-for late", status=1)
-        assert wait_until(lambda: conflict in mesh.server.shell("lictor why late s0 || true"), PATIENCE_S)
+        wait_until(lambda: conflict in mesh.server.shell("lictor why late s0 || true"))
         assert not is_listening(port)
 
         mesh.ports["late"] = free_ports(3)
@@ -429,9 +426,7 @@ def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: SharedHost
         mesh.ports["late"][1] = port
         mesh.register("late")
         checks = host.api(mesh.root.token)
-        assert wait_until(
-            lambda: f"configuration: {conflict}" in str(checks.get("/v1/agent/checks").json()), PATIENCE_S
-        )
+        wait_until(lambda: f"configuration: {conflict}" in str(checks.get("/v1/agent/checks").json()))
         assert not is_listening(port)
     finally:
         mesh.deregister("late")
@@ -443,8 +438,8 @@ def test_repeated_sidecar_for_serves_only_those_instances(mesh: SharedHost, tmp_
     selected = ("-sidecar-for", "excluded", "-sidecar-for", "s1", "-sidecar-for", "unknown")
     with running(*LICTOR, "connect", *selected, *flags, log=log):
         asyncio.run(until_works(mesh.upstream("excluded")))
-        assert wait_until(lambda: "it serves 1 sidecar\n" in log.read_text(), PATIENCE_S), log.read_text()
+        wait_until(lambda: "it serves 1 sidecar\n" in log.read_text(), explain=log.read_text)
     assert "[s1] not served by this process: another process runs its sidecar" in log.read_text()
     assert "no sidecar of unknown is registered" in log.read_text()
     assert "[s2]" not in log.read_text()
-    assert wait_until(lambda: "read the log of the shared proxy" in mesh.server.shell("lictor status"), PATIENCE_S)
+    wait_until(lambda: "read the log of the shared proxy" in mesh.server.shell("lictor status"))

@@ -18,8 +18,8 @@ import pytest
 from cli.api.client import Api
 from tests.support.nodes.dev_agent import LICTOR, dev_agent
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import App, echo, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import App, echo
 from tests.support.system.managed import Calls, Managed, runs
 
 pytestmark = pytest.mark.slow
@@ -92,11 +92,11 @@ async def test_a_reload_rejects_and_closes_no_call(agent: str, tmp_path: Path) -
             assert old != new
             assert runs(old), "it has a connection"
         before = mesh.calls.made
-        await until(lambda: mesh.calls.made > before + 5)
+        await eventually(lambda: mesh.calls.made > before + 5)
         assert await mesh.calls.held_live()
         mesh.calls.let_go()
         for sidecar in mesh.sidecars.values():
-            await until(lambda pid=sidecar.mains[0]: not runs(pid))  # type: ignore[misc]
+            await eventually(lambda pid=sidecar.mains[0]: not runs(pid))  # type: ignore[misc]
         assert mesh.calls.lost == []
         statuses = await asyncio.to_thread(Api(agent).agent.checks().fetch)
         assert {one["Status"] for one in statuses.values()} == {"passing"}
@@ -108,7 +108,7 @@ async def test_calls_wait_while_a_sidecar_is_restarted(agent: str, tmp_path: Pat
         for sidecar in mesh.sidecars.values():
             await sidecar.restart()
         before = mesh.calls.made
-        await until(lambda: mesh.calls.made > before + 5)
+        await eventually(lambda: mesh.calls.made > before + 5)
         assert mesh.calls.lost == []
 
 
@@ -138,10 +138,10 @@ async def test_an_app_keeps_running_while_its_sidecar_is_replaced(agent: str, tm
             command, stdout=output, stderr=output, cwd=tmp_path, env=environment
         )
     try:
-        await until(lambda: "\napp " in log.read_text(), 2 * PATIENCE_S)
+        await eventually(lambda: "\napp " in log.read_text(), 2 * PATIENCE_S)
         for times in (1, 2):
             process.send_signal(signal.SIGUSR2)
-            await until(lambda times=times: log.read_text().count("is the sidecar now") == times, 2 * PATIENCE_S)  # type: ignore[misc]
+            await eventually(lambda times=times: log.read_text().count("is the sidecar now") == times, 2 * PATIENCE_S)  # type: ignore[misc]
             assert process.poll() is None
         registered = await asyncio.to_thread(Api(agent).agent.services().fetch)
         assert "job-sidecar-proxy" in registered
@@ -170,12 +170,12 @@ async def test_stopping_a_proxy_cancels_a_reload_that_waits_for_the_agent(proxy:
                 command, stdout=output, stderr=output, env=environment, start_new_session=True
             )
             cleanup.callback(kill_group, process.pid)
-            await until(lambda: "is ready" in log.read_text(), 2 * PATIENCE_S)
+            await eventually(lambda: "is ready" in log.read_text(), 2 * PATIENCE_S)
         process.send_signal(signal.SIGUSR2)
-        await until(lambda: "Waiting for it" in log.read_text(), 2 * PATIENCE_S)
+        await eventually(lambda: "Waiting for it" in log.read_text(), 2 * PATIENCE_S)
         process.terminate()
         await asyncio.to_thread(process.wait, 2 * PATIENCE_S)
-        await until(lambda: not is_listening(admin), PATIENCE_S)
+        await eventually(lambda: not is_listening(admin))
 
 
 def kill_group(pid: int) -> None:

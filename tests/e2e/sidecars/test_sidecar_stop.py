@@ -12,8 +12,8 @@ import pytest
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, simple
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import Member, Mesh, echo, hang_up, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import Member, Mesh, echo, hang_up
 from tests.support.timing.loops import with_mesh
 
 STOPS = 6
@@ -81,7 +81,7 @@ async def test_no_request_is_lost_while_instances_are_stopped_in_turn(mesh: Mesh
     ]
     for number in range(STOPS):
         answered = outcomes.total()
-        await until(lambda: outcomes.total() > answered + 4 * CONNECTIONS)  # noqa: B023 - awaited here
+        await eventually(lambda: outcomes.total() > answered + 4 * CONNECTIONS)  # noqa: B023 - awaited here
         await servers[number % 2].sidecar.drain(PATIENCE_S)
         servers[number % 2] = await start(number + 2)
         await client.route("backend", *(server.endpoint for server in servers), protocol="http")
@@ -94,7 +94,7 @@ async def test_no_request_is_lost_while_instances_are_stopped_in_turn(mesh: Mesh
 async def test_the_app_reaches_its_upstreams_until_it_exits(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     draining = asyncio.create_task(client.sidecar.drain(PATIENCE_S, app_runs=True))
-    await until(lambda: client.sidecar.draining)
+    await eventually(lambda: client.sidecar.draining)
     for _ in range(3):
         assert await client.ask(b"still here\n") == b"still here\n"
     assert not draining.done()
@@ -126,7 +126,7 @@ async def test_a_call_that_needs_an_upstream_completes_when_only_the_sidecar_is_
     async with asyncio.timeout(PATIENCE_S):
         await held.asked.wait()
         draining = asyncio.create_task(middle.sidecar.drain(PATIENCE_S))
-        await until(lambda: middle.sidecar._inbound.draining)
+        await eventually(lambda: middle.sidecar._inbound.draining)
         held.go_on.set()
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
         assert await reader.readexactly(5) == b"deep\n"
@@ -213,7 +213,9 @@ async def test_a_burst_of_calls_to_a_stopping_instance_moves_to_another(mesh: Me
     async with asyncio.timeout(PATIENCE_S):
         calls = [asyncio.create_task(call()) for _ in range(300)]
         balancers = client.sidecar.upstreams.by_name["backend"].cluster.balancers
-        await until(lambda: sum(one.active for each in balancers.values() for one in each.instances.values()) == 300)
+        await eventually(
+            lambda: sum(one.active for each in balancers.values() for one in each.instances.values()) == 300
+        )
         await client.route("backend", stale, server.endpoint, protocol=protocol)
         end.set()
         assert Counter(await asyncio.gather(*calls)) == {b"HTTP/1.1 200 OK\r\n": 300}

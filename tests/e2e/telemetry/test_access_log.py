@@ -14,10 +14,11 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
+from node.waiting import polls
 from tests.support.apps.threads import serving
 from tests.support.envoy.sidecars import TIMEOUT_S, allow, call, echo, http_call, stand, upstream
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 from tests.support.telemetry.otlp import decode
 
 pytestmark = pytest.mark.slow
@@ -38,18 +39,18 @@ def test_sighup_reopens_the_log_without_closing_connections(stage: Mesh, more: t
         stand(stage, "lictor", "store", port)
         stand(stage, "lictor", "shop", 0, "-upstreams", "store", "-access-log", str(log), "-drain", "1s", *more)
         address = upstream(stage, "shop-1", "store")
-        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
-        assert wait_until(lambda: any(row["destination"] == "store" for row in lines(log)), TIMEOUT_S)
+        wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        wait_until(lambda: any(row["destination"] == "store" for row in lines(log)), TIMEOUT_S)
         sidecar = next(one for one in stage.backgrounds if one.name == "shop-1")
         log.rename(moved)
         before = len(lines(moved))
         sidecar.process.send_signal(signal.SIGHUP)
-        assert wait_until(log.exists, TIMEOUT_S), "the log is opened anew"
+        wait_until(log.exists, TIMEOUT_S, explain=lambda: "the log is opened anew")
         for _ in range(8):
             assert call(address) == b"one hello\n"
-        assert wait_until(lambda: len(lines(log)) + len(lines(moved)) >= before + 8, TIMEOUT_S)
+        wait_until(lambda: len(lines(log)) + len(lines(moved)) >= before + 8, TIMEOUT_S)
         # A worker of several may take its word a moment later; from then on nothing goes to the old file.
-        assert wait_until(lambda: _settled(address, log, moved), TIMEOUT_S)
+        wait_until(lambda: _settled(address, log, moved), TIMEOUT_S)
         assert sidecar.process.poll() is None, "SIGHUP ends no sidecar that has a log"
         assert {row["origin"] for row in lines(log)} == {"app"}
 
@@ -59,7 +60,7 @@ def _settled(address: str, log: Path, moved: Path) -> bool:
     old, new = len(lines(moved)), len(lines(log))
     for _ in range(8):
         call(address)
-    return wait_until(lambda: len(lines(log)) >= new + 8, 2.0) and len(lines(moved)) == old
+    return any(len(lines(log)) >= new + 8 for _ in polls(2.0)) and len(lines(moved)) == old
 
 
 class _Collector(BaseHTTPRequestHandler):
@@ -121,7 +122,7 @@ def test_pending_spans_are_flushed_when_a_sidecar_stops(
         stand(stage, "lictor", "site", port, "-otlp-endpoint", f"http://127.0.0.1:{collector}", "-drain", "1s", *more)
         stand(stage, "lictor", "shop", 0, "-upstreams", "site")
         address = upstream(stage, "shop-1", "site")
-        assert wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
         assert traced(address) == 200
         sidecar = next(one for one in stage.backgrounds if one.name == "site-1")
         sidecar.process.send_signal(signal.SIGTERM)
@@ -140,7 +141,7 @@ def test_a_trace_goes_through_two_sidecars(stage: Mesh) -> None:
         stand(stage, "lictor", "site", port, *endpoint)
         stand(stage, "lictor", "shop", 0, "-upstreams", "site", *endpoint, "-otlp-sample", "1", "-workers", "2")
         address = upstream(stage, "shop-1", "site")
-        assert wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
+        wait_until(lambda: http_call(address, "GET", "/")[0] == 200, TIMEOUT_S)
         assert traced(address) == 200
         for name in ("shop-1", "site-1"):
             sidecar = next(one for one in stage.backgrounds if one.name == name)

@@ -14,7 +14,8 @@ import pytest
 from tests.support.apps.grpc_echo import UNARY
 from tests.support.http.grpc_calls import GrpcStage
 from tests.support.http.raw_grpc import Raw
-from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, hang_up
 from tests.support.telemetry.otlp import Collector
 from tests.support.telemetry.tracing import CALLERS, TRACE, check_chain, collecting, traced_by
 
@@ -41,7 +42,7 @@ METADATA = (("traceparent", CALLERS), ("tracestate", "a=1"))
 async def test_grpc_spans_form_a_chain_from_app_to_app() -> None:
     async with grpc_stage("b1") as (stage, collector), stage.channel() as channel:
         assert await channel.unary_unary(UNARY)(b"hello", metadata=METADATA) == b"b1hello"
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         (ours,), (theirs,) = collector.of("web"), collector.of("backend")
         check_chain(ours, theirs)
         seen = stage.echoes["b1"].metadata
@@ -64,7 +65,7 @@ async def test_the_grpc_status_becomes_the_span_status(late: bool) -> None:
         echo.fail, echo.fail_late = grpc.StatusCode.NOT_FOUND, late
         with pytest.raises(grpc.aio.AioRpcError):
             await channel.unary_unary(UNARY)(b"", metadata=METADATA)
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         (ours,), (theirs,) = collector.of("web"), collector.of("backend")
         check_chain(ours, theirs)
         assert ours.values["rpc.response.status_code"] == theirs.values["rpc.response.status_code"] == "NOT_FOUND"
@@ -77,7 +78,7 @@ async def test_spans_of_grpc_calls_that_are_denied_or_have_no_instance() -> None
         await stage.servers["b1"].push(intentions=())
         with pytest.raises(grpc.aio.AioRpcError):
             await channel.unary_unary(UNARY)(b"", metadata=METADATA)
-        await until(lambda: len(collector.of("web")) == 1)
+        await eventually(lambda: len(collector.of("web")) == 1)
         (ours,) = collector.of("web")
         assert (ours.values["error.type"], ours.values["lictor.origin"]) == ("PERMISSION_DENIED", "denied")
 
@@ -93,11 +94,11 @@ async def test_a_retried_grpc_call_is_one_client_span() -> None:
             assert await channel.unary_unary(UNARY)(b"", metadata=METADATA) == b"b2"
             if failing.calls[UNARY]:
                 break
-        await until(lambda: len(collector.of("backend")) == failing.calls[UNARY] + serving.calls[UNARY])
+        await eventually(lambda: len(collector.of("backend")) == failing.calls[UNARY] + serving.calls[UNARY])
         failed = next(span for span in collector.of("backend") if span.values["lictor.instance"] == "b1")
         tries = [span for span in collector.of("backend") if span.parent_span_id == failed.parent_span_id]
         assert sorted(span.values["lictor.instance"] for span in tries) == ["b1", "b2"]
-        await until(lambda: any(span.span_id == failed.parent_span_id for span in collector.of("web")))
+        await eventually(lambda: any(span.span_id == failed.parent_span_id for span in collector.of("web")))
         assert len(collector.of("web")) == serving.calls[UNARY], "one for each call of the app"
 
 
@@ -110,7 +111,7 @@ async def test_plain_http2_is_traced_too() -> None:
             raw.conn.send_data(stream_id, b"\0\0\0\0\0", end_stream=True)
             writer.write(raw.conn.data_to_send())
             await raw.next(h2.events.StreamEnded, stream_id)
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         check_chain(*collector.of("web"), *collector.of("backend"))
         assert not {"traceparent", "tracestate"} & set(stage.echoes["b1"].metadata), "invalid context ends here"
         await hang_up(writer)

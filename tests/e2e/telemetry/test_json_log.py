@@ -9,10 +9,9 @@ from typing import Any
 
 import pytest
 
-from node.waiting import wait_until
 from tests.support.nodes.released import ROOT, command
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 WATCH = {"type": "nodes", "args": ["echo", "from the handler"]}
@@ -40,7 +39,7 @@ def test_every_line_is_json(tmp_path: Path, settings: dict[str, Any], awaited: s
     arguments = command(ROOT, "-m", "cli", "agent", "-config-dir", str(tmp_path))
     with log.open("wb") as output, subprocess.Popen(arguments, stdout=output, stderr=output) as agent:
         try:
-            assert wait_until(lambda: awaited in log.read_text(), 2 * PATIENCE_S), log.read_text()
+            wait_until(lambda: awaited in log.read_text(), 2 * PATIENCE_S, explain=log.read_text)
         finally:
             agent.terminate()
     print(log.read_text())

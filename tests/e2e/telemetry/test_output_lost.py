@@ -12,11 +12,10 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from tests.support.envoy.sidecars import call, echo
 from tests.support.nodes.dev_agent import LICTOR, answers
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +55,7 @@ def test_agents_and_sidecars_survive_unwritable_output(tmp_path: Path) -> None:
         full = os.open("/dev/full", os.O_WRONLY)
         ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
         agent = start(full, "agent", "-dev", "-hcl", ports, "-log-file", str(log), "-log-rotate-bytes", "2000")
-        assert wait_until(lambda: answers(address), PATIENCE_S)
+        wait_until(lambda: answers(address))
 
         port = ending.enter_context(echo())
         connect = ("connect", "-http-addr", address, "-service-id")
@@ -71,12 +70,12 @@ def test_agents_and_sidecars_survive_unwritable_output(tmp_path: Path) -> None:
             ports = [one["LocalBindPort"] for proxy in proxies for one in proxy.get("Upstreams") or ()]
             return f"127.0.0.1:{ports[0]}" if ports else ""
 
-        assert wait_until(lambda: bool(upstream()) and call(upstream()) == b"one hello\n", PATIENCE_S)
-        assert wait_until(calls.exists, PATIENCE_S)
+        wait_until(lambda: bool(upstream()) and call(upstream()) == b"one hello\n")
+        wait_until(calls.exists)
         shutil.rmtree(log.parent)
         api.put("/v1/agent/reload")  # which is logged
         assert call(upstream()) == b"one hello\n"
-        assert wait_until(lambda: calls.exists() and log.exists(), PATIENCE_S), "both logs go on"
+        wait_until(lambda: calls.exists() and log.exists(), explain=lambda: "both logs go on")
         assert dropped(f"http://{address}/v1/agent/metrics?format=prometheus") > 0
         assert dropped(f"http://127.0.0.1:{admin}/metrics") > 0
 

@@ -19,7 +19,8 @@ from proxy.telemetry import span_export
 from proxy.telemetry.access_log import AccessLog, Entry
 from tests.support.http.filter import App, Seen, simple
 from tests.support.http.outbound import ask
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 from tests.support.telemetry.metrics import value
 from tests.support.telemetry.otlp import Collector
 from tests.support.timing.loops import with_mesh
@@ -59,7 +60,7 @@ async def test_each_call_is_logged_on_both_sides_and_a_traced_request_has_a_span
     assert app.seen[2].header("traceparent") == [f"00-{TRACE}-{PARENT}-00"], "not sampled, passed on untouched"
 
     for name, direction in (("backend", "inbound"), ("web", "outbound")):
-        await until(lambda name=name: len(lines(logs[name])) == 3)  # type: ignore[misc]
+        await eventually(lambda name=name: len(lines(logs[name])) == 3)  # type: ignore[misc]
         raw, first, second = lines(logs[name])
         assert (raw["protocol"], raw["origin"], raw["path"]) == ("tcp", "app", "")
         assert raw["bytes"] > 5
@@ -73,7 +74,7 @@ async def test_each_call_is_logged_on_both_sides_and_a_traced_request_has_a_span
         assert (second["trace_id"], second["span_id"]) == (TRACE, ""), "not sampled: there is no span"
         assert first["bytes"] > 5
 
-    await until(lambda: len(collector.spans) == 2)
+    await eventually(lambda: len(collector.spans) == 2)
     (ours,), (theirs,) = collector.of("web"), collector.of("backend")
     assert (ours.trace_id, ours.parent_span_id, theirs.parent_span_id) == (TRACE, PARENT, ours.span_id)
     assert app.seen[1].header("traceparent") == [f"00-{TRACE}-{theirs.span_id}-01"], (
@@ -84,7 +85,7 @@ async def test_each_call_is_logged_on_both_sides_and_a_traced_request_has_a_span
 
     await server.push(intentions=())
     await ask_refused(client)
-    await until(lambda: lines(logs["backend"])[-1]["origin"] == "denied")
+    await eventually(lambda: lines(logs["backend"])[-1]["origin"] == "denied")
     await collector.stop()
 
 
@@ -97,10 +98,10 @@ async def test_the_log_is_reopened_after_rotation(mesh: Mesh, tmp_path: Path) ->
     path, moved = tmp_path / "access.log", tmp_path / "access.log.1"
     log = AccessLog(str(path))
     log.record(ENTRY)
-    await until(lambda: len(lines(path)) == 1)
+    await eventually(lambda: len(lines(path)) == 1)
     path.rename(moved)
     log.reopen()
-    await until(path.exists)
+    await eventually(path.exists)
     log.record(ENTRY)
     log.close()
     log.close()
@@ -181,7 +182,7 @@ async def test_a_caller_cannot_forge_log_lines_or_spans(
         statuses.append((await ask(client, head))[0][0])
     served = statuses.count(200)
     assert served >= 4
-    await until(lambda: len(lines(path)) == len(HOSTILE))
+    await eventually(lambda: len(lines(path)) == len(HOSTILE))
     for line, status in zip(lines(path), statuses, strict=True):
         assert line["code"] == status
         assert (line["source"], line["trace_id"]) == ("web", "")
@@ -190,7 +191,7 @@ async def test_a_caller_cannot_forge_log_lines_or_spans(
         assert (seen.header("traceparent"), seen.header("tracestate")) == ([], []), "invalid context ends here"
     traced = f"GET /a HTTP/1.1\r\nHost: b\r\ntraceparent: 00-{TRACE}-{PARENT}-01\r\n\r\n".encode()
     assert (await ask(client, traced))[0][0] == 200
-    await until(lambda: bool(collector.spans))
+    await eventually(lambda: bool(collector.spans))
     assert [span.trace_id for span in collector.spans] == [TRACE], "what is no trace context makes no span"
     await collector.stop()
 
@@ -209,7 +210,7 @@ async def test_a_failed_request_logs_its_instance_and_retry_count(mesh: Mesh, tm
     await client.route("backend", server.endpoint, protocol="http", config=config)
     ((status, _),) = await ask(client, b"GET / HTTP/1.1\r\nHost: b\r\n\r\n")
     assert status == 504
-    await until(lambda: bool(lines(tmp_path / "log")))
+    await eventually(lambda: bool(lines(tmp_path / "log")))
     (line,) = lines(tmp_path / "log")
     assert (line["code"], line["origin"], line["instance"]) == (504, "timeout", "backend-1")
     assert value(client, "lictor_retries_total", source="web", destination="backend", upstream="backend") == 2

@@ -19,7 +19,8 @@ from tests.support.http.filter import App, simple
 from tests.support.http.outbound import ask
 from tests.support.nodes.processes import need
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Member, Mesh, naming, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, naming
 from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
 
@@ -89,9 +90,9 @@ async def test_metrics_of_both_sidecars_are_valid_for_prometheus(mesh: Mesh) -> 
     for _ in range(20):
         assert (await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n"))[0][0] == 200
     await server.revoke(Revocation("service", "web"))  # ends the session; the next handshake is refused
-    await until(lambda: not client.sidecar.context.pool.describe())
+    await eventually(lambda: not client.sidecar.context.pool.describe())
     await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n")
-    await until(lambda: value(server, "lictor_handshake_failures_total", **PAIR, cause="revoked") >= 1)
+    await eventually(lambda: value(server, "lictor_handshake_failures_total", **PAIR, cause="revoked") >= 1)
     for member, direction in ((client, "outbound"), (server, "inbound")):
         text = await page(member)
         await judge(text)

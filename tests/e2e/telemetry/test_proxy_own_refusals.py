@@ -11,7 +11,8 @@ from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.proxy.traffic import CallerCounts, RefusalCause
 from raftstate.model.rows.certificates import Revocation
 from tests.support.http.sidecar_requests import get
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh
 from tests.support.telemetry.metrics import refused
 from tests.support.timing.loops import with_mesh
 
@@ -96,7 +97,7 @@ async def test_a_rejection_by_the_destination_is_counted_only_there(mesh: Mesh, 
         assert await get(client, "/") == 403
     else:
         assert await client.ask() == b""
-    await until(lambda: any(counts.refusals for counts in server.sidecar.report().traffic))
+    await eventually(lambda: any(counts.refusals for counts in server.sidecar.report().traffic))
     assert refused(client) == []
     await server.allow("web")
     await app.stop()

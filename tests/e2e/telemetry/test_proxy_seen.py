@@ -16,7 +16,8 @@ from proxy.clusters import session_pool as pool
 from proxy.http.h2.frames import PREFACE
 from proxy.telemetry.metrics import Snapshot, merged
 from tests.support.http.filter import App
-from tests.support.sidecars.agentless import Mesh, hang_up, naming, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, hang_up, naming
 from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
 
@@ -25,13 +26,13 @@ from tests.support.timing.loops import with_mesh
 async def test_connections_and_bytes_are_counted_for_each_pair_of_services(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair(naming("b1"))
     assert await client.ask(b"hello\n") == b"b1\n"
-    await until(lambda: server.sidecar.live_calls() == 0)
+    await eventually(lambda: server.sidecar.live_calls() == 0)
     pair = {"source": "web", "destination": "backend"}
     for member, direction, sent, received in ((client, "outbound", 3, 6), (server, "inbound", 6, 3)):
         about = {"direction": direction, **pair}
         assert value(member, "lictor_connections_total", **about) == 1
-        await until(lambda: value(member, "lictor_connections_active", **about) == 0)  # noqa: B023
-        await until(lambda: value(member, "lictor_app_sent_bytes_total", **about) == sent)  # noqa: B023
+        await eventually(lambda: value(member, "lictor_connections_active", **about) == 0)  # noqa: B023
+        await eventually(lambda: value(member, "lictor_app_sent_bytes_total", **about) == sent)  # noqa: B023
         assert value(member, "lictor_app_received_bytes_total", **about) == received
 
 
@@ -109,10 +110,10 @@ async def test_sessions_are_opened_in_advance_after_a_certificate_renewal(mesh: 
     assert await client.ask() == b"hi\n"
     opened = value(client, "lictor_sessions_opened_total", direction="outbound")
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
-    await until(lambda: value(client, "lictor_sessions_opened_total", direction="outbound") == opened + 1)
+    await eventually(lambda: value(client, "lictor_sessions_opened_total", direction="outbound") == opened + 1)
     assert await client.ask() == b"hi\n"
     assert value(client, "lictor_sessions_opened_total", direction="outbound") == opened + 1
-    await until(lambda: len(client.sidecar.context.pool.describe()) == 1)
+    await eventually(lambda: len(client.sidecar.context.pool.describe()) == 1)
 
 
 @with_mesh
@@ -123,7 +124,7 @@ async def test_sessions_are_opened_in_advance_only_to_recently_called_instances(
     assert await client.ask() == b"hi\n"
     monkeypatch.setattr(pool, "RECENTLY_USED_S", -1.0)
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
-    await until(lambda: not client.sidecar.context.pool.describe())
+    await eventually(lambda: not client.sidecar.context.pool.describe())
     assert value(client, "lictor_sessions_opened_total", direction="outbound") == 1
 
 
@@ -143,15 +144,15 @@ async def test_a_call_that_an_app_never_answers_fails_when_its_caller_gives_up(m
         await client.route("backend", server.endpoint, protocol=protocol)
         _, writer = await client.dial()
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        await until(lambda: server.sidecar.live_calls() == 1)  # noqa: B023
+        await eventually(lambda: server.sidecar.live_calls() == 1)  # noqa: B023
         assert not any(one.errors for one in server.sidecar.report().traffic), "somebody waits for the answer"
         await hang_up(writer)
-        await until(lambda: [one.errors for one in server.sidecar.report().traffic] == [1])  # noqa: B023
+        await eventually(lambda: [one.errors for one in server.sidecar.report().traffic] == [1])  # noqa: B023
         (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.failed_by) == (1, "backend-1 gave no whole answer")
         assert seen.failure_reason == "abandoned"
         ends.set()
-        await until(lambda: not server.sidecar.live_calls())  # noqa: B023
+        await eventually(lambda: not server.sidecar.live_calls())  # noqa: B023
         (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.errors) == (1, 1), "it is the same call"
         ends.clear()
@@ -171,7 +172,7 @@ async def test_stray_http_requests_are_not_failures_of_an_app_that_serves_anothe
 
     async def call(data: bytes) -> tuple[str, int, int]:
         await client.ask(data)
-        await until(lambda: not server.sidecar.live_calls())
+        await eventually(lambda: not server.sidecar.live_calls())
         return next(((one.protocol, one.calls, one.errors) for one in server.sidecar.report().traffic), ("", 0, 0))
 
     assert await call(b"GET / HTTP/1.1\r\n\r\n") == ("http", 1, 1), "so far, it may be the wrong application"
@@ -189,7 +190,7 @@ async def test_an_http_app_that_also_serves_another_protocol_still_fails_without
     client, server, _ = await mesh.pair(both)
     for data in (b"PING\n", b"GET /ok HTTP/1.1\r\n\r\n", b"GET /crash HTTP/1.1\r\n\r\n"):
         await client.ask(data)
-    await until(lambda: [(one.calls, one.errors) for one in server.sidecar.report().traffic] == [(2, 1)])
+    await eventually(lambda: [(one.calls, one.errors) for one in server.sidecar.report().traffic] == [(2, 1)])
 
 
 @with_mesh
@@ -202,7 +203,7 @@ async def test_an_http_app_that_was_on_the_port_earlier_does_not_make_stray_requ
     client, server, _ = await mesh.pair(app)
     for data in (b"GET /ok HTTP/1.1\r\n\r\n", b"PING\n", b"GET /scan HTTP/1.1\r\n\r\n"):
         await client.ask(data)
-        await until(lambda: not server.sidecar.live_calls())
+        await eventually(lambda: not server.sidecar.live_calls())
     assert [(one.protocol, one.errors) for one in server.sidecar.report().traffic] == [("http", 1)]
     later = time.time() + HTTP_SILENCE_S
     with mock.patch("time.time", return_value=later):
@@ -230,5 +231,5 @@ async def test_the_status_of_a_grpc_stream_whose_caller_has_left_is_not_a_failur
     writer.write(caller.data_to_send())
     assert await reader.read(4096)
     await hang_up(writer)
-    await until(lambda: not server.sidecar.live_calls())
+    await eventually(lambda: not server.sidecar.live_calls())
     assert not any(one.errors for one in server.sidecar.report().traffic)

@@ -14,7 +14,8 @@ from proxy.telemetry.tracing import read_traceparent
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, Seen, simple
 from tests.support.http.outbound import ask, get
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.sidecars.garbage import at_rest, nothing_left_to_the_collector
 from tests.support.telemetry.tracing import CALLERS, PARENT, TRACE, check_chain, collecting, traced_by
 from tests.support.timing.loops import with_mesh
@@ -64,7 +65,7 @@ async def test_request_spans_form_a_chain_from_app_to_app(mesh: Mesh) -> None:
         client, server = await pair(mesh, app, options, options)
         (status, _), = await ask(client, traced("tracestate: a=1,b=2", "TraceState: c=3"))  # fmt: skip
         assert status == 200
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         (ours,), (theirs,) = collector.of("web"), collector.of("backend")
         check_chain(ours, theirs)
         assert parent_of(app.seen[0]) == theirs.span_id
@@ -84,7 +85,7 @@ async def test_request_spans_form_a_chain_from_app_to_app(mesh: Mesh) -> None:
         expected = {"service.instance.id": "backend-1", "lictor.node": "node", "lictor.datacenter": "dc1"}
         assert expected.items() <= collector.resource("backend").items()
         # The collector has them before the sidecar has its answer.
-        await until(lambda: "lictor_spans_exported_total 1" in server.sidecar.metrics.render())
+        await eventually(lambda: "lictor_spans_exported_total 1" in server.sidecar.metrics.render())
         rendered = server.sidecar.metrics.render()
         assert 'lictor_spans_dropped_total{reason="full"} 0' in rendered
 
@@ -97,7 +98,7 @@ async def test_identical_requests_get_separate_spans(mesh: Mesh) -> None:
         client, _ = await pair(mesh, app, options, options)
         answers = await ask(client, *[traced("tracestate: a=1")] * 20)
         assert [status for status, _ in answers] == [200] * 20
-        await until(lambda: len(collector.spans) == 40)
+        await eventually(lambda: len(collector.spans) == 40)
         ours, theirs = collector.of("web"), collector.of("backend")
         assert len({span.span_id for span in collector.spans}) == 40
         assert {span.parent_span_id for span in ours} == {PARENT}
@@ -127,7 +128,7 @@ async def test_tracing_works_with_only_one_sidecar_enabled(mesh: Mesh) -> None:
         app = App(answer=simple(b"hello"))
         client, _ = await pair(mesh, app, {}, {"otlp_endpoint": collector.endpoint})
         await ask(client, traced())
-        await until(lambda: len(collector.spans) == 1)
+        await eventually(lambda: len(collector.spans) == 1)
         (theirs,) = collector.spans
         assert (theirs.kind, theirs.parent_span_id, theirs.span_id) == (2, PARENT, parent_of(app.seen[0]))
 
@@ -148,7 +149,7 @@ async def test_a_tracing_sidecar_drops_invalid_context(mesh: Mesh) -> None:
         assert unsampled.header("traceparent") == [f"00-{TRACE}-{PARENT}-00"]
         assert unsampled.header("tracestate") == ["a=1"]
         await ask(client, traced())
-        await until(lambda: bool(collector.spans))
+        await eventually(lambda: bool(collector.spans))
         assert len(collector.spans) == 1
 
 
@@ -160,8 +161,8 @@ async def test_the_access_log_names_the_spans(mesh: Mesh, tmp_path: Path) -> Non
         options = [{"otlp_endpoint": collector.endpoint, "access_log": str(path)} for path in logs]
         client, _ = await pair(mesh, app, *options)
         await ask(client, traced(), get())
-        await until(lambda: len(collector.spans) == 2)
-        await until(lambda: all(path.exists() and len(path.read_bytes().splitlines()) == 2 for path in logs))
+        await eventually(lambda: len(collector.spans) == 2)
+        await eventually(lambda: all(path.exists() and len(path.read_bytes().splitlines()) == 2 for path in logs))
         for path, service in zip(logs, ("web", "backend"), strict=True):
             first, second = (json.loads(line) for line in path.read_bytes().splitlines())
             assert (first["trace_id"], first["span_id"]) == (TRACE, collector.of(service)[0].span_id)
@@ -183,8 +184,8 @@ async def test_a_retried_request_is_one_client_span(mesh: Mesh) -> None:
             assert await ask(stage.client, traced()) == [(200, b"yes")]
             if busy.seen:
                 break
-        await until(lambda: len(collector.of("backend")) == len(busy.seen) + len(serving.seen))
-        await until(lambda: len(collector.of("web")) == len(serving.seen))
+        await eventually(lambda: len(collector.of("backend")) == len(busy.seen) + len(serving.seen))
+        await eventually(lambda: len(collector.of("web")) == len(serving.seen))
         (again,) = [span for span in collector.of("web") if "http.request.resend_count" in span.values]
         assert again.values["http.request.resend_count"] == 1
         assert again.values["lictor.instance"] == "b2", "the last attempt's"
@@ -205,7 +206,7 @@ async def test_a_local_reply_has_a_span_too(mesh: Mesh) -> None:
         intention = Intention(source_name="web", destination_name="backend", action="", permissions=(only_b,))
         await server.push(intentions=(intention,))
         assert (await ask(client, traced()))[0][0] == 403
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         (ours,), (theirs,) = collector.of("web"), collector.of("backend")
         check_chain(ours, theirs)
         assert (theirs.status.code, theirs.values["lictor.origin"]) == (0, "denied")
@@ -214,7 +215,7 @@ async def test_a_local_reply_has_a_span_too(mesh: Mesh) -> None:
 
         await client.route("backend", protocol="http")
         assert (await ask(client, traced()))[0][0] == 503
-        await until(lambda: len(collector.of("web")) == 2)
+        await eventually(lambda: len(collector.of("web")) == 2)
         unsent = collector.of("web")[1]
         assert (unsent.status.code, unsent.values["error.type"]) == (2, "app-down")
         assert "network.peer.address" not in unsent.values
@@ -233,7 +234,7 @@ async def test_a_websocket_span_ends_at_the_upgrade(mesh: Mesh) -> None:
         writer.write(traced("Connection: Upgrade", "Upgrade: websocket") + b"ping")
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
         assert await reader.readexactly(4) == b"ping"
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         (ours,), (theirs,) = collector.of("web"), collector.of("backend")
         check_chain(ours, theirs)
         assert parent_of(app.seen[0]) == theirs.span_id
@@ -250,7 +251,7 @@ async def test_a_third_party_peers_request_has_a_span_with_its_address(mesh: Mes
         reader, writer = await asyncio.open_connection("127.0.0.1", server.ports.public_port, ssl=tls)
         writer.write(traced())
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
-        await until(lambda: len(collector.spans) == 1)
+        await eventually(lambda: len(collector.spans) == 1)
         (theirs,) = collector.spans
         assert theirs.values["network.peer.port"] == writer.get_extra_info("sockname")[1]
         assert (theirs.parent_span_id, parent_of(app.seen[0])) == (PARENT, theirs.span_id)
@@ -265,7 +266,7 @@ async def test_traces_start_according_to_the_sampling_ratio(mesh: Mesh) -> None:
         await ask(client, get("/one"), b"GET /two HTTP/1.1\r\nHost: b\r\ntracestate: a=1\r\ntraceparent: x\r\n\r\n")
         await ask(client, traced(parent=f"00-{TRACE}-{PARENT}-00"))
         assert app.seen[2].header("traceparent") == [f"00-{TRACE}-{PARENT}-00"], "another's decision stands"
-        await until(lambda: len(collector.spans) == 4)
+        await eventually(lambda: len(collector.spans) == 4)
         for number, (ours, theirs) in enumerate(zip(collector.of("web"), collector.of("backend"), strict=True)):
             check_chain(ours, theirs, parent="")
             assert app.seen[number].header("traceparent") == [f"00-{ours.trace_id}-{theirs.span_id}-03"]
@@ -283,7 +284,7 @@ async def test_the_unsampled_flag_is_propagated(mesh: Mesh) -> None:
             (value,) = seen.header("traceparent")
             assert value.endswith("-02")
         await ask(client, traced())
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         assert {span.trace_id for span in collector.spans} == {TRACE}
 
 
@@ -294,7 +295,7 @@ async def test_tracing_works_with_several_workers(monkeypatch: pytest.MonkeyPatc
         options = {"otlp_endpoint": collector.endpoint, "otlp_sample": 1.0, "otlp_headers": shown}
         client, _ = await pair(mesh, app, options, {}, workers=2)
         assert [status for status, _ in await ask(client, traced(), get())] == [200, 200]
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         first, second = collector.spans
         assert (first.parent_span_id, first.span_id) == (PARENT, parent_of(app.seen[0]))
         assert second.parent_span_id == ""
@@ -315,7 +316,7 @@ async def test_a_route_can_override_the_trace_headers(mesh: Mesh) -> None:
         out, within = stage.apps["b1"].seen
         assert (out.header("traceparent"), out.header("tracestate")) == ([], [])
         assert (len(within.header("traceparent")), within.header("tracestate")) == (1, ["a=1"])
-        await until(lambda: len(collector.of("web")) == 2)
+        await eventually(lambda: len(collector.of("web")) == 2)
 
 
 @with_mesh
@@ -324,8 +325,8 @@ async def test_traced_requests_are_freed_immediately(mesh: Mesh) -> None:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, _ = await pair(mesh, app, options, options)
         await ask(client, traced())
-        await until(lambda: len(collector.spans) == 2)
+        await eventually(lambda: len(collector.spans) == 2)
         with nothing_left_to_the_collector():
             for _ in range(3):
                 assert [status for status, _ in await ask(client, traced(), traced())] == [200, 200]
-            await until(lambda: len(collector.spans) == 14 and at_rest(client))
+            await eventually(lambda: len(collector.spans) == 14 and at_rest(client))

@@ -11,7 +11,8 @@ from proxy.clusters import reconnector
 from proxy.errors import StreamClosed
 from proxy.mux import watchdog
 from tests.support.http.sidecar_requests import Backend, request
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh
 from tests.support.sidecars.stalls import Path
 from tests.support.telemetry.metrics import refused
 from tests.support.timing.loops import with_mesh
@@ -54,15 +55,15 @@ async def test_requests_on_a_silent_path_are_counted_once(
     client, path = await connected(mesh, version, backend)
     pool, upstream = client.sidecar.context.pool, client.sidecar.upstreams.by_name["backend"]
     delivered = asyncio.ensure_future(request(client, version, "POST", "/hang"))
-    await until(backend.hung.is_set)
+    await eventually(backend.hung.is_set)
     await asyncio.sleep(2 * CHECK_INTERVAL_S)  # the start of a stall is known only to this precision
     assert await request(client, version) == 200
 
     path.passing.clear()
     lost = [asyncio.ensure_future(request(client, version, method)) for method in ("GET", "POST", "GET", "POST")]
-    await until(lambda: upstream.router.limits.in_flight == 5)
+    await eventually(lambda: upstream.router.limits.in_flight == 5)
     monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 0.05)
-    await until(lambda: bool(pool.reconnector.unresponsive))
+    await eventually(lambda: bool(pool.reconnector.unresponsive))
     for session in list(pool._live):
         session.kill(StreamClosed("does not respond to pings"))
     assert await asyncio.gather(delivered, *lost) == [502, 503, 502, 503, 502]
@@ -81,17 +82,17 @@ async def test_an_aborted_request_is_counted_only_on_a_silent_path(mesh: Mesh, v
         for connection in list(upstream.connections):
             connection.terminate("closed")
         await asyncio.gather(call, return_exceptions=True)
-        await until(lambda: upstream.router.limits.in_flight == 0)
+        await eventually(lambda: upstream.router.limits.in_flight == 0)
 
     call = asyncio.ensure_future(request(client, version, path="/hang"))
-    await until(backend.hung.is_set)
+    await eventually(backend.hung.is_set)
     await disconnect(call)
     assert counts(client) == (0, 0)
 
     path.passing.clear()
     call = asyncio.ensure_future(request(client, version))
-    await until(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
-    await until(lambda: upstream.router.limits.in_flight == 1)
+    await eventually(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
+    await eventually(lambda: upstream.router.limits.in_flight == 1)
     await disconnect(call)
     assert counts(client) == (0, 1)
 
@@ -104,10 +105,10 @@ async def test_a_request_on_a_session_that_was_replaced_is_counted(mesh: Mesh) -
     (old_session,) = pool._live
     path.passing.clear()
     lost = asyncio.ensure_future(request(client, "http", "POST"))
-    await until(lambda: bool(pool.reconnector.unresponsive))
+    await eventually(lambda: bool(pool.reconnector.unresponsive))
     path.first_passing = 1
     path.passing.set()
-    await until(lambda: not pool.reconnector.unresponsive)
+    await eventually(lambda: not pool.reconnector.unresponsive)
     old_session.kill(StreamClosed("does not respond to pings"))
     assert (await lost, await request(client, "http")) == (502, 200)
     assert counts(client) == (2, 1)

@@ -17,13 +17,12 @@ from typing import Any
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.gateways.requests import get
 from tests.support.nodes.federation import federation
 from tests.support.nodes.processes import Mesh, running
 from tests.support.nodes.small_mesh import poll
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.traffic.canary import HTTP, instance
 
 pytestmark = pytest.mark.slow
@@ -65,7 +64,7 @@ def start_callers(lictor: Mesh, stack: ExitStack) -> list[str]:
     for host in (0, 1):
         lictor.stand("web", f"web-{host}", upstreams="backend=shop", host=host)
         addresses.append(lictor.upstream(f"web-{host}", host=host))
-    assert wait_until(lambda: all(get(f"http://{address}")[0] == 200 for address in addresses), PATIENCE_S)
+    wait_until(lambda: all(get(f"http://{address}")[0] == 200 for address in addresses))
     return addresses
 
 
@@ -110,7 +109,7 @@ def test_a_good_release_is_promoted_and_a_bad_one_rolled_back(lictor: Mesh) -> N
         deploy(lictor, stack, "v2")
         with calling(addresses) as reached:
             assert "is promoted" in lictor.lictor("canary", "status", "shop", "-watch").stdout
-            assert wait_until(lambda: len(reached) == USERS, PATIENCE_S)
+            wait_until(lambda: len(reached) == USERS)
         assert all(versions == sorted(versions) for versions in reached.values())
         assert any(len(set(versions)) == 2 for versions in reached.values())
 
@@ -123,10 +122,10 @@ def test_a_good_release_is_promoted_and_a_bad_one_rolled_back(lictor: Mesh) -> N
         assert (done.returncode, status["State"]) == (1, "rolled-back")
         assert "calls to the canary failed" in status["Reason"]
         assert status["Reason"] in json.dumps(lictor.api().get("/v1/mesh/status").json())
-        assert wait_until(lambda: all(get(f"http://{item}") == (200, "v2") for item in addresses * 8), PATIENCE_S)
+        wait_until(lambda: all(get(f"http://{item}") == (200, "v2") for item in addresses * 8))
 
         lictor.api().put("/v1/agent/service/deregister/v3")
-        assert wait_until(lambda: not lictor.lictor("canary", "reset", "shop", may_fail=True).returncode, PATIENCE_S)
+        wait_until(lambda: not lictor.lictor("canary", "reset", "shop", may_fail=True).returncode)
         assert lictor.api().get("/v1/config/service-resolver").json() == []
 
 

@@ -15,11 +15,10 @@ import pytest
 from cli.commands.connect.envoy import find_binary
 from cli.errors import UserFacingError
 from cli.terminal.input.hcl_entry import hcl_to_dict
-from node.waiting import wait_until
 from tests.support.apps.grpc_echo import BOTH, UNARY, grpc_echo_in_thread
 from tests.support.envoy.sidecars import ENVOY, LICTOR, envoy_admin, stand, tls_of, upstream
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -112,14 +111,14 @@ def channel(lictor: Mesh, one: int, two: int) -> Iterator[grpc.Channel]:
 def test_a_splitter_change_and_a_revoked_method_apply_immediately(lictor: Mesh, channel: grpc.Channel) -> None:
     caller = Caller(channel)
     try:
-        assert wait_until(lambda: len(caller.calls) > 20, PATIENCE_S), caller.failures[:3]
+        wait_until(lambda: len(caller.calls) > 20, explain=lambda: caller.failures[:3])
         assert {who for _, who in caller.calls} == {b"one"}
         delays = []
         for share, old in ((0, b"one"), (100, b"two"), (0, b"one"), (100, b"two"), (0, b"one"), (100, b"two")):
             lictor.api().put("/v1/config", json.dumps(hcl_to_dict(splitter(share))).encode())
             acknowledged = Since()
             done = acknowledged.at + IN_FORCE_S
-            assert wait_until(lambda done=done: bool(caller.calls) and caller.calls[-1][0] > done, PATIENCE_S)
+            wait_until(lambda done=done: bool(caller.calls) and caller.calls[-1][0] > done)
             latest = acknowledged.at + caller.latest(old, acknowledged.at)
             delays.append(acknowledged.took(IN_FORCE_S, "the split", at=latest))
         assert caller.failures == [], "no change cost a call"
@@ -170,7 +169,7 @@ def test_grpc_passes_between_lictors_sidecar_and_envoy(lictor: Mesh, one: int, c
             except grpc.RpcError:
                 return False
 
-        assert wait_until(answered, PATIENCE_S)
+        wait_until(answered)
         large = b"x" * 100_000
         assert [answer.result(20) for answer in [unary.future(large) for _ in range(50)]] == [b"one" + large] * 50
         assert list(channel.stream_stream(BOTH)(iter([b"1", b"2"]), timeout=20)) == [b"one1", b"one2"]

@@ -17,7 +17,8 @@ import pytest
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.apps.grpc_echo import GrpcEcho
 from tests.support.http.raw_grpc import METHODS, Raw, setting
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.trust.tls_peers import context
 
 pytestmark = pytest.mark.slow
@@ -86,7 +87,7 @@ async def test_the_apps_status_is_forwarded() -> None:
 async def test_a_cancelled_call_is_cancelled_at_the_app() -> None:
     async with setting() as (_, _, service, channel), asyncio.timeout(30):
         call = channel.unary_unary("/test.Echo/Hang")(b"x")
-        await until(lambda: bool(service.calls))
+        await eventually(lambda: bool(service.calls))
         call.cancel()
         await service.cancelled.wait()
         assert await channel.unary_unary("/test.Echo/Unary")(b"x") == b"x"
@@ -123,10 +124,10 @@ async def test_data_buffered_for_a_stalled_stream_is_counted() -> None:
                 await stalled.write(b"x" * 50_000)  # nobody reads the answers
 
         flooding = asyncio.create_task(flood())
-        await until(lambda: memory.used > 100_000)
+        await eventually(lambda: memory.used > 100_000)
         flooding.cancel()
         stalled.cancel()
-        await until(lambda: memory.used == 0)
+        await eventually(lambda: memory.used == 0)
         with contextlib.suppress(asyncio.CancelledError):
             await flooding
 
@@ -147,7 +148,7 @@ async def test_draining_closes_the_connection_after_the_call() -> None:
         await both.write(b"one")
         assert await both.read() == b"one"
         draining = asyncio.create_task(server.sidecar.drain(20))
-        await until(lambda: server.sidecar._inbound.http.manager.draining)
+        await eventually(lambda: server.sidecar._inbound.http.manager.draining)
         await both.write(b"two")
         assert await both.read() == b"two", "the call under way goes on"
         await both.done_writing()
@@ -262,7 +263,7 @@ async def test_a_stopped_sidecar_closes_connections_that_the_app_keeps_open() ->
         raw_client = Raw(reader, writer)
         await raw_client.next(h2.events.ResponseReceived, raw_client.request(path="/test.Echo/Other"))
         await hang_up(writer)
-        await until(lambda: not server.sidecar.live_calls())
+        await eventually(lambda: not server.sidecar.live_calls())
         await server.sidecar.close()
         await gone.wait()
 

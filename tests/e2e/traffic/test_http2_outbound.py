@@ -16,7 +16,8 @@ from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.apps.grpc_echo import BOTH, DOWN, HANG, UNARY, UP, GrpcEcho
 from tests.support.http.grpc_calls import GrpcStage, counted, stage
 from tests.support.http.raw_grpc import Raw
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.traffic.instances import SUBSETS
 
 pytestmark = pytest.mark.slow
@@ -88,13 +89,15 @@ async def test_large_messages_pass_both_ways_beside_small_ones_and_a_stalled_str
         assert (await channel.unary_unary(UNARY)(big))[2:] == big
         assert not flooding.done()
         budgets = [member.sidecar.context.memory for member in s.mesh.members]
-        await until(lambda: sum(each.used > 100_000 for each in budgets) == 2)  # the caller's, and its instance's
+        await eventually(
+            lambda: sum(each.used > 100_000 for each in budgets) == 2
+        )  # the caller's, and its instance's
         flooding.cancel()
         stalled.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await flooding
-        await until(lambda: s.leases() == 0)
-        await until(lambda: not any(each.used for each in budgets))
+        await eventually(lambda: s.leases() == 0)
+        await eventually(lambda: not any(each.used for each in budgets))
 
 
 async def test_many_concurrent_streams_open_additional_links() -> None:
@@ -123,10 +126,10 @@ async def test_a_deadline_and_a_cancel_reach_the_app() -> None:
         await echo.cancelled.wait()
         echo.cancelled.clear()
         call = channel.unary_unary(HANG)(b"x")
-        await until(lambda: echo.calls[HANG] == 2)
+        await eventually(lambda: echo.calls[HANG] == 2)
         call.cancel()
         await echo.cancelled.wait()
-        await until(lambda: s.leases() == 0)
+        await eventually(lambda: s.leases() == 0)
         assert await channel.unary_unary(UNARY)(b"x") == b"b1x"
 
 
@@ -242,8 +245,8 @@ async def test_a_client_that_resets_streams_rapidly_is_disconnected(
             while await reader.read(65536):
                 pass
         await hang_up(writer)
-        await until(lambda: not s.client.sidecar.upstreams.by_name["backend"]._http.connections)
-        await until(lambda: s.leases() == 0)
+        await eventually(lambda: not s.client.sidecar.upstreams.by_name["backend"]._http.connections)
+        await eventually(lambda: s.leases() == 0)
         assert s.echoes["b1"].calls[UNARY] < 4000
         assert "resets too many of its streams" in caplog.text
 

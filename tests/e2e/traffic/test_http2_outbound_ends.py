@@ -19,8 +19,8 @@ from tests.support.apps.grpc_echo import BOTH, UNARY
 from tests.support.http.grpc_calls import counted, stage
 from tests.support.http.raw_grpc import Raw
 from tests.support.nodes.processes import a_free_port, need
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Mesh, hang_up
 
 
 async def test_killing_an_instance_fails_only_its_in_flight_calls() -> None:
@@ -41,7 +41,7 @@ async def test_killing_an_instance_fails_only_its_in_flight_calls() -> None:
                 assert lost.value.code() == grpc.StatusCode.UNAVAILABLE
             call.cancel()
         assert await counted(channel, 50) == {b"b2": 50}
-        await until(lambda: s.leases() == 0)
+        await eventually(lambda: s.leases() == 0)
 
 
 async def test_an_instance_whose_app_is_down_is_skipped() -> None:
@@ -85,7 +85,7 @@ async def test_draining_the_caller_lets_calls_finish() -> None:
         await both.write(b"one")
         assert await both.read() == b"b1one"
         draining = asyncio.create_task(s.client.sidecar.drain(20))
-        await until(lambda: s.client.sidecar.upstreams.by_name["backend"]._http.draining)
+        await eventually(lambda: s.client.sidecar.upstreams.by_name["backend"]._http.draining)
         await both.write(b"two")
         assert await both.read() == b"b1two"
         await both.done_writing()
@@ -122,7 +122,7 @@ async def nginx(directory: Path) -> AsyncIterator[int]:
     )
     process = await asyncio.create_subprocess_exec("nginx", "-p", str(directory), "-c", str(directory / "nginx.conf"))
     try:
-        await until(lambda: _listens(port))
+        await eventually(lambda: _listens(port))
         yield port
     finally:
         process.terminate()

@@ -10,8 +10,8 @@ import pytest
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import Answer, App, Seen, simple
 from tests.support.http.outbound import ask, fleet, get
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 pytestmark = pytest.mark.slow
@@ -226,7 +226,7 @@ async def test_websocket_through_both_filters(mesh: Mesh) -> None:
         assert await reader.read() == b""
     await hang_up(writer)
     upstream = client.sidecar.upstreams.by_name["backend"]
-    await until(lambda: not upstream.connections and not upstream._http.connections)
+    await eventually(lambda: not upstream.connections and not upstream._http.connections)
     assert upstream.router.limits.in_flight == 0
     assert all(instance.active == 0 for instance in upstream.cluster.balancer.instances.values())
 
@@ -264,7 +264,7 @@ async def test_pooled_streams_close_when_the_certificate_is_renewed(mesh: Mesh) 
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
     assert (await ask(client, get()))[0][0] == 200
     client.sidecar.upstreams.by_name["backend"].sweep()
-    await until(lambda: len(client.sidecar.context.pool.describe()) == 1)
+    await eventually(lambda: len(client.sidecar.context.pool.describe()) == 1)
     assert len(old) == 1
     assert app.connections == 2
 

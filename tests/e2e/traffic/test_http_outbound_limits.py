@@ -16,7 +16,8 @@ from proxy.listeners import http_connection as app_connection
 from proxy.listeners import sockets as listeners
 from tests.support.http.filter import App, Seen, simple
 from tests.support.http.outbound import ask, fleet, get
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
 
 
@@ -31,7 +32,7 @@ async def test_excess_requests_are_rejected(mesh: Mesh) -> None:
     app = App(answer=wait)
     client, _ = await fleet(mesh, app, config={"limits": {"max_concurrent_requests": 2}})
     held = [asyncio.create_task(ask(client, get())) for _ in range(2)]
-    await until(lambda: len(app.seen) == 2)
+    await eventually(lambda: len(app.seen) == 2)
     (answer,) = await ask(client, get())
     assert answer[0] == 503
     assert b"in flight already" in answer[1]
@@ -70,7 +71,7 @@ async def test_requests_queue_at_the_connection_limit(mesh: Mesh) -> None:
     held.let(1)
     assert (await ask(client, get()))[0][0] == 200, "so that there is a session"
     asked = [asyncio.create_task(ask(client, get())) for _ in range(4)]
-    await until(lambda: held.now == 2 and upstream.router.limits.pending == 2)
+    await eventually(lambda: held.now == 2 and upstream.router.limits.pending == 2)
     head = await ask_for_head(client)
     assert head.startswith(b"HTTP/1.1 503 ")
     assert b"\r\nx-envoy-overloaded: true\r\n" in head
@@ -106,7 +107,7 @@ async def test_connections_of_the_app_are_bounded(mesh: Mesh, protocol: str, mon
     await client.route("backend", servers[0].endpoint, protocol=protocol)
     upstream = client.sidecar.upstreams.by_name["backend"]
     held = [await client.dial() for _ in range(2)]
-    await until(lambda: len(upstream.connections) == 2)
+    await eventually(lambda: len(upstream.connections) == 2)
     reader, writer = await client.dial()
     with contextlib.suppress(ConnectionError):
         assert await reader.read() == b""
@@ -119,7 +120,7 @@ async def test_connections_of_the_app_are_bounded(mesh: Mesh, protocol: str, mon
         writer.write(get())
         assert await reader.readuntil(b"\r\n") == b"HTTP/1.1 200 OK\r\n"
         await hang_up(writer)
-    await until(lambda: not upstream.connections)
+    await eventually(lambda: not upstream.connections)
     assert (await ask(client, get()))[0][0] == 200
 
 
@@ -141,9 +142,9 @@ async def test_a_disconnect_is_distinguished_from_a_half_close(
     reader, waiting = await client.dial()
     waiting.write(get())
     waiting.write_eof()
-    await until(lambda: held.now == 2)
+    await eventually(lambda: held.now == 2)
     gone.close()
-    await until(lambda: len(upstream.connections) == 1)
+    await eventually(lambda: len(upstream.connections) == 1)
     held.let(2)
     assert (await reader.read()).startswith(b"HTTP/1.1 200 OK\r\n")
     await hang_up(waiting)
@@ -156,23 +157,23 @@ async def test_a_queued_request_can_be_cancelled_time_out_or_proceed(mesh: Mesh)
     client, servers = await fleet(mesh, held.app, config=config)
     upstream = client.sidecar.upstreams.by_name["backend"]
     first = asyncio.create_task(ask(client, get()))
-    await until(lambda: held.now == 1)
+    await eventually(lambda: held.now == 1)
     _, writer = await client.dial()
     writer.write(get())
-    await until(lambda: upstream.router.limits.pending == 1)
+    await eventually(lambda: upstream.router.limits.pending == 1)
     sock: socket.socket = writer.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # its end is a reset, no half-close
     writer.transport.abort()
-    await until(lambda: upstream.router.limits.pending == 0)
+    await eventually(lambda: upstream.router.limits.pending == 0)
     endpoints = [server.endpoint for server in servers]
     await client.route("backend", *endpoints, protocol="http", config={**config, "request_timeout_ms": 100})
     assert (await ask(client, get()))[0][0] == 504
     assert upstream.router.limits.pending == 0
     await client.route("backend", *endpoints, protocol="http", config=config)
     second = asyncio.create_task(ask(client, get()))
-    await until(lambda: upstream.router.limits.pending == 1)
+    await eventually(lambda: upstream.router.limits.pending == 1)
     await client.route("backend", *endpoints, protocol="http", config={"limits": {"max_connections": 2}})
-    await until(lambda: held.now == 2)
+    await eventually(lambda: held.now == 2)
     held.let(2)
     assert [status for ((status, _),) in await asyncio.gather(first, second)] == [200, 200]
     # Where there may be none, none is waited for.
@@ -199,7 +200,7 @@ async def test_excess_queued_requests_are_rejected(mesh: Mesh) -> None:
     await client.route("backend", nobody, protocol="http", config=config)
     upstream = client.sidecar.upstreams.by_name["backend"]
     held = [asyncio.create_task(ask(client, get())) for _ in range(2)]
-    await until(lambda: upstream.router.limits.pending == 2)
+    await eventually(lambda: upstream.router.limits.pending == 2)
     (answer,) = await ask(client, get())
     assert answer[0] == 503
     assert b"waiting for a connection" in answer[1]
@@ -229,15 +230,15 @@ async def test_incomplete_heads_count_against_the_memory_budget(mesh: Mesh) -> N
     memory = client.sidecar.context.memory
     _, lost = await client.dial()
     lost.write(b"GET / HTTP/1.1\r\nHost: backend\r\nX-Slow: " + b"y" * 5000)
-    await until(lambda: memory.used > 5000)
+    await eventually(lambda: memory.used > 5000)
     assert re.search(r"(?m)^lictor_buffered_bytes 1\d{4}$", client.sidecar.metrics.render())
     await hang_up(lost)
-    await until(lambda: memory.used == 0)
+    await eventually(lambda: memory.used == 0)
     asked = asyncio.create_task(ask_for_head(client))
-    await until(lambda: memory.used > 5000)
+    await eventually(lambda: memory.used > 5000)
     answered.set()
     assert b"200 OK" in await asked
-    await until(lambda: memory.used == 0)
+    await eventually(lambda: memory.used == 0)
 
 
 async def ask_for_head(client: Member) -> bytes:

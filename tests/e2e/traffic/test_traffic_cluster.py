@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 from cli.terminal.input.hcl_entry import hcl_to_dict
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -111,19 +110,19 @@ def test_a_canary_rollout_from_start_to_finish(lictor: Mesh) -> None:
         lictor.lictor("intentions", "create", "guest", "shop", host=0)
         lictor.stand("guest", "guest-1", upstreams="backend=shop")
         address = lictor.upstream("guest-1")
-        assert wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)
+        wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)
 
         # Order matters: what refers to a subset that is not there is refused, by its field.
         write(SPLITTER % (90, 10), refused="Splits[0].ServiceSubset")
         write(RESOLVER)
-        assert wait_until(lambda: set(names(address, 8)) == {"v1"}, TIMEOUT_S)
+        wait_until(lambda: set(names(address, 8)) == {"v1"}, TIMEOUT_S)
         write(SPLITTER % (90, 11), refused="add up to 101")
         write(SPLITTER % (70, 30))
-        assert wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)
+        wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)
         assert 30 < names(address, 200)["v2"] < 95
         assert {get(address)[1]["by"] for _ in range(20)} == {"stable", "canary"}
         write(ROUTER)
-        assert wait_until(lambda: names(address, 8, "/v2/x", X_Tester="1") == {"v2": 8}, TIMEOUT_S)
+        wait_until(lambda: names(address, 8, "/v2/x", X_Tester="1") == {"v2": 8}, TIMEOUT_S)
         assert get(address, "/v2/x?y=1", X_Tester="1")[1]["path"] == "/x?y=1"
         assert len(names(address, 40, "/v2/x", X_Tester="2")) == 2
         since = Since()
@@ -143,18 +142,18 @@ def test_a_canary_rollout_from_start_to_finish(lictor: Mesh) -> None:
             answers = [get(address)[1] for _ in range(20)]
             return {(answer["name"], answer["by"]) for answer in answers if "name" in answer}
 
-        assert wait_until(lambda: ("v2", "stable") in ways(), TIMEOUT_S)
+        wait_until(lambda: ("v2", "stable") in ways(), TIMEOUT_S)
         lictor.api(1).put("/v1/agent/service/register", row)
-        assert wait_until(lambda: ways() == {("v1", "stable"), ("v2", "canary")}, TIMEOUT_S)
+        wait_until(lambda: ways() == {("v1", "stable"), ("v2", "canary")}, TIMEOUT_S)
 
         # The stable ones go: the canary takes over, and gives back.
         lictor.end_background("v1")
-        assert wait_until(lambda: names(address, 10) == {"v2": 10}, TIMEOUT_S)
+        wait_until(lambda: names(address, 10) == {"v2": 10}, TIMEOUT_S)
         lictor.sidecar("v1", 0, ["-service-id", "v1"], {})
-        assert wait_until(lambda: len(names(address, 10)) == 2, TIMEOUT_S)
+        wait_until(lambda: len(names(address, 10)) == 2, TIMEOUT_S)
 
         write(SPLITTER % (0, 100))
-        assert wait_until(lambda: names(address, 8) == {"v2": 8}, TIMEOUT_S)
+        wait_until(lambda: names(address, 8) == {"v2": 8}, TIMEOUT_S)
         assert config("list", "-kind", "service-splitter").stdout == "shop\n"
         assert (
             json.loads(config("read", "-kind", "service-splitter", "-name", "shop").stdout)["Splits"][0]["Weight"]
@@ -162,4 +161,4 @@ def test_a_canary_rollout_from_start_to_finish(lictor: Mesh) -> None:
         )
         for kind in ("service-router", "service-splitter", "service-resolver", "service-defaults"):
             config("delete", "-kind", kind, "-name", "shop")
-        assert wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)
+        wait_until(lambda: set(names(address, 8)) == {"v1", "v2"}, TIMEOUT_S)

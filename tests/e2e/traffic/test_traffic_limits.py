@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from tests.support.http.filter import App, Seen, simple
-from tests.support.promises import PATIENCE_S, Since, promptly
-from tests.support.sidecars.agentless import Mesh, hang_up, naming, until
+from tests.support.promises import PATIENCE_S, Since, eventually, promptly
+from tests.support.sidecars.agentless import Mesh, hang_up, naming
 from tests.support.timing.loops import with_mesh
 from tests.support.traffic.instances import Stage
 from tests.support.traffic.management import ask, get
@@ -139,7 +139,7 @@ async def test_a_route_times_out_idle_websockets(mesh: Mesh) -> None:
         assert upstream.router.limits.in_flight == 1
     for _, writer in (silent, client_speaks, app_speaks):
         await hang_up(writer)
-    await until(lambda: not upstream._http.connections)
+    await eventually(lambda: not upstream._http.connections)
 
 
 async def ends(reader: asyncio.StreamReader) -> bytes:
@@ -185,7 +185,7 @@ async def test_an_instance_enforces_its_inbound_connection_limit(mesh: Mesh) -> 
         assert await reader.readline() == b"b1\n"
     assert await stage.client.ask() == b"", "one more is refused"
     await hang_up(held.pop()[1])
-    await until(lambda: len(server.sidecar._inbound.live.all) == 1)
+    await eventually(lambda: len(server.sidecar._inbound.live.all) == 1)
     assert await stage.client.ask() == b"b1\n"
     await hang_up(held.pop()[1])
 

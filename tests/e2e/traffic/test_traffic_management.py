@@ -12,8 +12,8 @@ from raftstate.model.proxy.breakdown import BY_SUBSET
 from raftstate.model.proxy.observations import ABANDONED_MIN_S
 from tests.support.http.filter import App, Seen
 from tests.support.ports import free_ports
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Mesh, hang_up, naming, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Mesh, hang_up, naming
 from tests.support.timing.loops import with_mesh
 from tests.support.traffic.instances import SUBSETS, Stage
 from tests.support.traffic.management import ask, get
@@ -63,7 +63,7 @@ async def test_a_canary_gets_its_share_of_the_requests_and_a_change_drops_none(m
         splits = [{"Weight": 100 - weight, "ServiceSubset": "v1"}, {"Weight": weight, "ServiceSubset": "v2"}]
         await stage.follow(splitter_backend={"Splits": splits})
         seen = len(stage.apps["b1"].seen) + len(stage.apps["b2"].seen)
-        await until(lambda seen=seen: len(stage.apps["b1"].seen) + len(stage.apps["b2"].seen) > seen + 30)  # type: ignore[misc]
+        await eventually(lambda seen=seen: len(stage.apps["b1"].seen) + len(stage.apps["b2"].seen) > seen + 30)  # type: ignore[misc]
     running = False
     assert {status for answers in await asyncio.gather(*askers) for status, _, _ in answers} == {200}
     assert set(await bodies(stage, *[get()] * 50)) == {b"b1"}
@@ -151,7 +151,7 @@ async def test_a_redirect_moves_new_requests_and_lets_old_ones_finish(mesh: Mesh
     await stage.server("other", "o1")
     await stage.caller()
     pending = asyncio.create_task(bodies(stage, get("/slow")))
-    await until(lambda: bool(stage.apps["b1"].seen))
+    await eventually(lambda: bool(stage.apps["b1"].seen))
     await stage.follow(resolver_backend={"Redirect": {"Service": "other"}})
     assert await bodies(stage, get(), get()) == [b"o1", b"o1"]
     go.set()
@@ -160,7 +160,7 @@ async def test_a_redirect_moves_new_requests_and_lets_old_ones_finish(mesh: Mesh
     await stage.follow(resolver_backend=None)
     go.clear()
     cut = asyncio.create_task(ask(stage.client, get("/slow")))
-    await until(lambda: len(stage.apps["b1"].seen) == 2)
+    await eventually(lambda: len(stage.apps["b1"].seen) == 2)
     stage.endpoints = [one for one in stage.endpoints if one.service != "backend"]
     await stage.follow()
     assert [status for status, _, _ in await cut] == [503]
@@ -176,7 +176,7 @@ async def test_a_call_to_an_instance_no_longer_in_the_plan_closes_on_deregistrat
     await stage.server("other", "o1")
     await stage.caller()
     pending = asyncio.create_task(ask(stage.client, post()))
-    await until(lambda: bool(stage.apps["b1"].seen))
+    await eventually(lambda: bool(stage.apps["b1"].seen))
     await stage.follow(resolver_backend={"Redirect": {"Service": "other"}})
     assert await bodies(stage, get()) == [b"o1"]
     await stage.follow(resolver_backend={"Redirect": {"Service": "other"}, "ConnectTimeout": "1s"})
@@ -347,10 +347,10 @@ async def test_a_request_to_a_hung_app_is_an_error_as_soon_as_its_client_gives_u
     await stage.caller()
     reader, writer = await stage.client.dial()
     writer.write(get())
-    await until(lambda: bool(stage.apps["b1"].seen))
+    await eventually(lambda: bool(stage.apps["b1"].seen))
     await asyncio.sleep(2 * ABANDONED_MIN_S)  # the client's patience
     writer.write_eof()
-    await until(lambda: stage.client.sidecar.upstreams.get("backend").http_counters.abandoned_in_flight == 1)
+    await eventually(lambda: stage.client.sidecar.upstreams.get("backend").http_counters.abandoned_in_flight == 1)
     counted = calls_and_errors(stage)
     recovered.set()
     await reader.read()

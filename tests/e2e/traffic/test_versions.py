@@ -14,9 +14,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.traffic.instances import SUBSETS
 
 pytestmark = pytest.mark.slow
@@ -74,7 +73,7 @@ def split(cluster: Mesh, callers: list[str], weight: int) -> None:
             return False
         return all((response.status, response.weight) == (200, str(weight)) for response in responses)
 
-    assert wait_until(is_applied, PATIENCE_S)
+    wait_until(is_applied)
 
 
 @pytest.fixture(scope="module")
@@ -129,6 +128,6 @@ def test_top_shows_which_version_instance_and_route_fail(cluster: Mesh, callers:
         failing = {row["Name"] for row in rows if row["ErrorsPerSecond"] and row["P99Ms"]}
         return failing == {"v2", "orders-v2 on client-2", "/cart*"} and not breakdown["Uncounted"]
 
-    assert wait_until(is_reported, PATIENCE_S), cluster.lictor("top", "orders").stdout
+    wait_until(is_reported, explain=lambda: cluster.lictor("top", "orders").stdout)
     list(visit(callers[0], range(10)))
-    assert wait_until(lambda: "\nv2 " in cluster.lictor("top", "orders").stdout, PATIENCE_S)
+    wait_until(lambda: "\nv2 " in cluster.lictor("top", "orders").stdout)

@@ -25,12 +25,11 @@ from consul.exceptions import ACLPermissionDenied
 from cli.api.client import Api
 from node.config.file import parse_config
 from node.security.tls import certificates as pki
-from node.waiting import wait_until
 from tests.support.consul.foreign_clients import npm_home
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import ROOT, need, running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +94,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
             except Exception:  # noqa: BLE001 - not there yet, in one of many ways
                 return False
 
-        assert wait_until(up, 60.0), made.directory
+        wait_until(up, 60.0, explain=lambda: made.directory)
         told = made.lictor("acl", "bootstrap", "-json", token="")
         made.root = json.loads(told)["SecretID"]
         yield made
@@ -112,7 +111,7 @@ def test_acls_deny_by_default_and_bootstrap_only_once(cluster: Guarded) -> None:
     def nodes() -> set[str]:
         return {row["Node"] for row in json.loads(cluster.lictor("catalog", "nodes", "-json"))}
 
-    assert wait_until(lambda: nodes() == set(cluster.hosts), PATIENCE_S), nodes()
+    wait_until(lambda: nodes() == set(cluster.hosts), explain=nodes)
 
 
 def test_the_command_line_manages_policies_roles_and_tokens(cluster: Guarded) -> None:
@@ -179,7 +178,7 @@ def test_py_consul_manages_and_uses_tokens(cluster: Guarded) -> None:
 
     since = Since()
     admin.acl.token.update(clone["AccessorID"], description="less")
-    assert wait_until(refused, PATIENCE_S)
+    wait_until(refused)
     since.took(WITHDRAWN_S, "narrowing a token")
     for made in (token, clone):
         assert admin.acl.token.delete(made["AccessorID"])
@@ -253,7 +252,7 @@ def test_a_narrowed_policy_applies_on_every_node_at_once(cluster: Guarded) -> No
 
     cluster.lictor("acl", "policy", "update", "-name", "shrink", "-rules", 'key_prefix "s" { policy = "read" }')
     since = Since()
-    assert wait_until(closed, PATIENCE_S)
+    wait_until(closed)
     since.took(WITHDRAWN_S, "narrowing a policy")
     assert clients[0].kv.get("s/a")[1] is not None
 
@@ -300,13 +299,11 @@ def test_sidecars_depend_on_their_service_tokens(cluster: Guarded, tmp_path: Pat
         home = tmp_path / "proxy.json"
         home.write_text(json.dumps({"services": [{"name": "stock", "port": port}]}))
         wrong = sidecar("stock", "client-2", secrets["shop"], "-proxy", str(home))
-        assert wait_until(lambda: "lacks permission 'service:write'" in wrong.read_text(), PATIENCE_S), (
-            wrong.read_text()
-        )
+        wait_until(lambda: "lacks permission 'service:write'" in wrong.read_text(), explain=wrong.read_text)
         right = sidecar("stock", "client-2", secrets["stock"], "-proxy", str(home), "-public-port", str(public))
-        assert wait_until(lambda: "is ready" in right.read_text(), PATIENCE_S), right.read_text()
+        wait_until(lambda: "is ready" in right.read_text(), explain=right.read_text)
         caller = sidecar("shop", "client-1", secrets["shop"], "-upstreams", "stock", "-admin-port", str(admin))
-        assert wait_until(lambda: "is ready" in caller.read_text(), PATIENCE_S), caller.read_text()
+        wait_until(lambda: "is ready" in caller.read_text(), explain=caller.read_text)
         refused = cluster.lictor("intentions", "create", "shop", "stock", token=secrets["shop"], fails=True)
         assert "lacks permission 'intention:write'" in refused
         cluster.lictor("intentions", "create", "shop", "stock")
@@ -320,7 +317,7 @@ def test_sidecars_depend_on_their_service_tokens(cluster: Guarded, tmp_path: Pat
             except OSError:
                 return False
 
-        assert wait_until(served, PATIENCE_S), (address, right.read_text(), caller.read_text())
+        wait_until(served, explain=lambda: ((address, right.read_text(), caller.read_text())))
 
 
 def test_gateways_need_only_the_permission_for_their_own_name(cluster: Guarded, tmp_path: Path) -> None:
@@ -337,13 +334,13 @@ def test_gateways_need_only_the_permission_for_their_own_name(cluster: Guarded, 
             command = [sys.executable, "-m", "cli", *words, "-http-addr", cluster.hosts[host], "-token", token]
             stack.enter_context(running(command, cwd=ROOT, stdout=output, stderr=output))
         for log in logs.values():
-            assert wait_until(lambda log=log: "is ready" in log.read_text(), PATIENCE_S), log.read_text()  # type: ignore[misc]
+            wait_until(lambda log=log: "is ready" in log.read_text(), explain=log.read_text)  # type: ignore[misc]
 
         def healthy() -> set[str]:
             api = Api(cluster.hosts["server-1"], token=cluster.root)
             return {row["Node"]["Node"] for row in api.health.service("edge-sidecar-proxy", passing=True).rows()}
 
-        assert wait_until(lambda: healthy() == set(commands), PATIENCE_S), healthy()
+        wait_until(lambda: healthy() == set(commands), explain=healthy)
     refused = cluster.lictor("services", "register", "-name", "edge-sidecar-proxy", token=token, fails=True)
     assert "lacks permission 'service:write'" in refused
 

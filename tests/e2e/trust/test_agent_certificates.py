@@ -28,11 +28,10 @@ from node.security.tls.certificates import certificate_pem
 from node.security.tls.join_tokens import create_token, parse_token
 from node.security.tls.node_ca import NeedsJoinKey, NodeCa
 from node.security.tls.shared_ca import derive_shared_ca
-from node.waiting import wait_until
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from tests.support.nodes.released import V0_4, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
@@ -67,11 +66,11 @@ class Hosts:
 
     def wait_for_log(self, name: str, text: str) -> None:
         log = self.directory / f"{name}.log"
-        assert wait_until(lambda: text in log.read_text(), WAIT_S), log.read_text()
+        wait_until(lambda: text in log.read_text(), WAIT_S, explain=log.read_text)
 
     def wait_for_members(self, *names: str, token: str = "") -> None:
         logs = lambda: "\n".join(log.read_text() for log in self.directory.glob("*.log"))  # noqa: E731
-        assert wait_until(lambda: has_members(self.api(names[-1], token), *names), WAIT_S), logs()
+        wait_until(lambda: has_members(self.api(names[-1], token), *names), WAIT_S, explain=logs)
 
     def tls(self, role: str = "") -> dict[str, Any]:
         """Return the TLS settings of Consul's security guide, with a new certificate for this role."""
@@ -127,7 +126,7 @@ async def test_encrypt_and_a_client_certificate_admit_no_server(hosts: Hosts) ->
     hosts.running.pop("a").close()  # the server that generated the keys loses its disk
     shutil.rmtree(hosts.directory / "a")
     hosts.start("a", server | hosts.tls("server"))
-    assert wait_until(lambda: accepts_writes(hosts.api("a")), WAIT_S), (hosts.directory / "a.log").read_text()
+    wait_until(lambda: accepts_writes(hosts.api("a")), WAIT_S, explain=(hosts.directory / "a.log").read_text)
 
 
 @needs_consul
@@ -142,11 +141,13 @@ def test_encrypt_alone_restores_a_backup_of_a_cluster_with_certificates(hosts: H
     hosts.running.pop("a").close()
     shutil.rmtree(hosts.directory / "a")
     hosts.start("a", server)
-    assert wait_until(lambda: accepts_writes(api), WAIT_S)
+    wait_until(lambda: accepts_writes(api), WAIT_S)
     hosts.api("a").put("/v1/snapshot?foreign=true", backup)
     assert api.get("/v1/connect/ca/roots").json()["ActiveRootID"] == root
     assert api.get("/v1/agent/connect/ca/leaf/db").json()["CertPEM"]
-    assert wait_until(lambda: accepts_writes(hosts.api("client")), WAIT_S), "the client agent gets a new certificate"
+    wait_until(
+        lambda: accepts_writes(hosts.api("client")), WAIT_S, explain=lambda: "the client agent gets a new certificate"
+    )
 
 
 @needs_consul
@@ -190,10 +191,10 @@ def test_auto_encrypt_gives_a_client_agent_its_certificate_for_https(hosts: Host
             return []
         return [name for _, name in certificate["subjectAltName"]]
 
-    assert wait_until(lambda: bool(names()), WAIT_S)
+    wait_until(lambda: bool(names()), WAIT_S)
     assert names() == ["localhost", "127.0.0.1", "0:0:0:0:0:0:0:1", "b.example"]  # and no identity in the mesh
     assert main(["ca", "rotate", "-http-addr", hosts.api("a").address]) == 0
-    assert wait_until(lambda: bool(names()), WAIT_S)
+    wait_until(lambda: bool(names()), WAIT_S)
 
 
 @needs_consul
@@ -223,7 +224,7 @@ def test_a_trusted_network_needs_no_secret(hosts: Hosts) -> None:
         troubles = hosts.api("a").get("/v1/mesh/status").json()["Troubles"]
         return any(re.match(f"{VARIABLE} is set on a, b.* client:", item["Text"]) for item in troubles)
 
-    assert wait_until(warns, WAIT_S)
+    wait_until(warns, WAIT_S)
 
 
 @needs_consul

@@ -15,9 +15,8 @@ import pytest
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.main import main
-from node.waiting import wait_until
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
 
 pytestmark = pytest.mark.slow
@@ -26,10 +25,10 @@ pytestmark = pytest.mark.slow
 def join_by_command(http: str, name: str, server: str) -> None:
     """Tell the agent that serves its API at `http` of another one."""
     api = Api(http, wait_s=PATIENCE_S)
-    assert wait_until(lambda: has_members(api, name), 2 * PATIENCE_S)
+    wait_until(lambda: has_members(api, name), 2 * PATIENCE_S)
     with pytest.raises(UserFacingError, match="no agent with the same `encrypt` key responds"):
         api.put("/v1/agent/join/127.0.0.1:1")
-    assert wait_until(lambda: main(["join", "-http-addr", http, server]) == 0, 2 * PATIENCE_S)
+    wait_until(lambda: main(["join", "-http-addr", http, server]) == 0, 2 * PATIENCE_S)
 
 
 def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path) -> None:
@@ -38,7 +37,7 @@ def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path
               f"-serf-lan-port={join}")  # fmt: skip
     api = Api(f"127.0.0.1:{http}", wait_s=1.0)
     with agent(tmp_path / "first", *server):
-        assert wait_until(lambda: has_members(api, "first"), 2 * PATIENCE_S)
+        wait_until(lambda: has_members(api, "first"), 2 * PATIENCE_S)
     known = ["first"]
     for number, key in enumerate(KEYS):
         name = f"client-{number}"
@@ -48,7 +47,7 @@ def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path
         with agent(tmp_path / "first", *server, f"-encrypt={key}"), agent(tmp_path / name, *client):
             if not number:  # it waits to be told of a server
                 join_by_command(f"127.0.0.1:{others[0]}", name, f"127.0.0.1:{join}")
-            assert wait_until(lambda: has_members(api, *known), 2 * PATIENCE_S), "see the logs"
+            wait_until(lambda: has_members(api, *known), 2 * PATIENCE_S, explain=lambda: "see the logs")
 
 
 def test_a_joining_server_starts_without_the_tls_ports_for_which_it_has_no_certificate(tmp_path: Path) -> None:
@@ -60,7 +59,7 @@ def test_a_joining_server_starts_without_the_tls_ports_for_which_it_has_no_certi
               f"-hcl=ports {{ https = {https}, grpc_tls = {grpc_tls} }}")  # fmt: skip
     log, api = tmp_path / "second.log", Api(f"127.0.0.1:{second_http}", wait_s=1.0)
     with agent(tmp_path / "first", *common, *first), agent(tmp_path / "second", *common, *second):
-        assert wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S), log.read_text()
+        wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S, explain=log.read_text)
         assert "gRPC over TLS is disabled" in log.read_text()
 
 
@@ -75,9 +74,9 @@ def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> Non
     log, api = tmp_path / "second.log", Api(f"127.0.0.1:{client_http}", wait_s=1.0)
     with agent(tmp_path / "first", *server), agent(tmp_path / "second", *client):
         failures = ("exec=env failed: the command exited with status 1", "tag_key=k failed: cannot reach")
-        assert wait_until(lambda: all(text in log.read_text() for text in failures), 2 * PATIENCE_S)
+        wait_until(lambda: all(text in log.read_text() for text in failures), 2 * PATIENCE_S)
         listing.write_text(f"127.0.0.1:{join}\n")
-        assert wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S), log.read_text()
+        wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S, explain=log.read_text)
         assert "hunter2" not in str(api.get("/v1/agent/self").json()) + log.read_text()
         with suppress(UserFacingError):
             api.put(f"/v1/agent/join/exec=touch {marker}")
@@ -85,7 +84,7 @@ def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> Non
     (moved,) = free_ports(1)
     server = tuple(flag.replace(f"-server-port={rpc}", f"-server-port={moved}") for flag in server)
     with agent(tmp_path / "first", *server), agent(tmp_path / "second", *client):
-        assert wait_until(lambda: accepts_writes(api), 2 * PATIENCE_S), log.read_text()
+        wait_until(lambda: accepts_writes(api), 2 * PATIENCE_S, explain=log.read_text)
 
 
 def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Path) -> None:
@@ -108,12 +107,12 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
     ):
         client_process.enter_context(agent(tmp_path / "client", "-node=client", f"-http-port={client_http}"))
         for one, name in ((api, "dev"), (other_api, "other"), (client, "client")):
-            assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
+            wait_until(partial(has_members, one, name), 2 * PATIENCE_S, explain=lambda name=name: name)
         assert client.get("/v1/agent/self").json()["Config"]["NodeName"] == "client"
         with pytest.raises(UserFacingError, match="has no `encrypt` key, so it can only join a -dev server"):
             client.put(f"/v1/agent/join/127.0.0.1:{other_join}")
         assert main(["join", "-http-addr", f"127.0.0.1:{client_http}", f"127.0.0.1:{join}"]) == 0
-        assert wait_until(lambda: has_members(client, "dev", "client"), 2 * PATIENCE_S)
+        wait_until(lambda: has_members(client, "dev", "client"), 2 * PATIENCE_S)
         api.put("/v1/kv/greeting", b"hello")
         assert client.get("/v1/kv/greeting").json()[0]["Key"] == "greeting"
         client_process.close()  # it counts as alive for a few more seconds, which force-leave waits for
@@ -130,7 +129,7 @@ def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
         agent(tmp_path / "client", "-node=client", f"-http-port={client_http}") as process,
     ):
         for one, name in ((api, "dev"), (client, "client")):
-            assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
+            wait_until(partial(has_members, one, name), 2 * PATIENCE_S, explain=lambda name=name: name)
         # Like Consul's Go client, this one reuses its connection, and never retries.
         with closing(HTTPConnection("127.0.0.1", client_http, timeout=2 * PATIENCE_S)) as connection:
             for path in (f"join/127.0.0.1:{join}", "leave"):
@@ -138,4 +137,4 @@ def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
                 response = connection.getresponse()
                 assert (response.status, response.read()) == (200, b""), path
         assert process.wait(PATIENCE_S) == 0
-        assert wait_until(partial(has_members, api, "dev"), PATIENCE_S)
+        wait_until(partial(has_members, api, "dev"))

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from raftstate.model.levels import LEVEL
 from raftstate.state.linked_trust import trusted_rows
-from tests.support.api.rpc import eventually
 from tests.support.envoy.across_clusters import EnvoyWorkload, live, set_sources
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.peering import clusters, export, peer, wait_for_state
 from tests.support.nodes.processes import need
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload, allow
 from tests.support.timing.clocks import set_day
 from tests.support.trust.served import served_certificate

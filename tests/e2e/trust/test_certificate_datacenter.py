@@ -11,8 +11,9 @@ from cli.commands.check.host import certificates
 from cli.main import main
 from node.security.tls.certificates import issue_node_cert, matches_node
 from raftstate.clock import utc_now
-from tests.support.datacenters.replication import FEDERATION, lictor, until
+from tests.support.datacenters.replication import FEDERATION, lictor
 from tests.support.nodes.federation import Datacenter, federation
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -81,7 +82,7 @@ async def test_an_existing_link_names_the_certificate(tmp_path: Path, capsys: py
             links = [(await fed[name].get(FEDERATION))["Links"][0] for name in ("dc1", "dc2")]
             return all(CAUSE in link["LastError"] for link in links)
 
-        await until(both_report_it)
+        await eventually(both_report_it)
         for name in ("dc1", "dc2"):
             status = await output_of(fed[name], "status", capsys)
             assert FIX in status

@@ -10,9 +10,8 @@ import pytest
 
 from cli.api.client import Api
 from cli.errors import UserFacingError
-from node.waiting import wait_until
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import agent, has_members
 
 pytestmark = pytest.mark.slow
@@ -36,7 +35,7 @@ def cluster(directory: Path, *client_flags: str) -> Iterator[tuple[Api, Api]]:
     flags = ("-node=client", f"-http-port={client_http}", f"-retry-join=127.0.0.1:{join}", *client_flags)
     server, client = (Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S, token=TOKEN) for port in (http, client_http))
     with agent(directory / "dev", *dev, acl), agent(directory / "client", *flags):
-        assert wait_until(lambda: all(has_members(api, "dev", "client") for api in (server, client)), 2 * PATIENCE_S)
+        wait_until(lambda: all(has_members(api, "dev", "client") for api in (server, client)), 2 * PATIENCE_S)
         yield server, client
 
 
@@ -50,14 +49,14 @@ def test_a_client_with_acls_denies_by_default_if_its_servers_do(tmp_path: Path) 
         assert "consul" in client.get("/v1/catalog/services").json()
         response = client.copy_with(token="").get("/v1/catalog/services")
         assert (response.json(), response.headers["X-Consul-Default-ACL-Policy"]) == ({}, "deny")
-        assert wait_until(lambda: bool(reported(server)), PATIENCE_S)
+        wait_until(lambda: bool(reported(server)))
         (text,) = reported(server)
         assert "on client, default_intention_policy is allow" in text
 
 
 def test_a_client_without_acls_is_reported(tmp_path: Path) -> None:
     with cluster(tmp_path, '-hcl=default_intention_policy = "deny"') as (server, client):
-        assert wait_until(lambda: bool(reported(server)), PATIENCE_S)
+        wait_until(lambda: bool(reported(server)))
         (text,) = reported(server)
         assert "on client, ACLs are disabled" in text
         assert "ACLs are disabled" in (tmp_path / "client.log").read_text()

@@ -48,9 +48,9 @@ from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.rows.migration import ConsulServers, Phase
 from raftstate.state import commands as c
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 from tests.support.trust.key_pairs import Pair
 
 pytestmark = pytest.mark.slow

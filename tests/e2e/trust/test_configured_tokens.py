@@ -10,10 +10,9 @@ import pytest
 
 from cli.api.client import Api
 from cli.errors import Rejected, UserFacingError
-from node.waiting import wait_until
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -37,11 +36,11 @@ def test_a_token_that_is_removed_from_the_file_stops_applying(tmp_path):
         config = {"server": True, "bootstrap_expect": 1, "bind_addr": "127.0.0.1", "ports": ports, "acl": acl}
         (file := tmp_path / "agent.json").write_text(json.dumps(config | {"data_dir": str(tmp_path / "data")}))
         with AgentProcess(tmp_path / "log", f"-config-file={file}"):
-            assert wait_until(lambda: _writes(root), PATIENCE_S)
+            wait_until(lambda: _writes(root))
             yield
 
     with agent(default=ROOT):
-        assert wait_until(lambda: _writes(anonymous), PATIENCE_S)
+        wait_until(lambda: _writes(anonymous))
     with agent():
         with pytest.raises(Rejected, match="Permission denied"):
             anonymous.get("/v1/kv/key")

@@ -21,14 +21,13 @@ from cryptography import x509
 
 from node.agent.proxy_config.leaf_keys import signed_by
 from node.config import vault_settings
-from node.waiting import wait_until
 from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.peering import clusters
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 from tests.support.sidecars.linked_mesh import Workload
 from tests.support.trust.corporate_cas import CONSTRAINED, HABITS, OpensslCa
 from tests.support.trust.external_ca import (
@@ -161,7 +160,7 @@ def vault_roots(vault: Vault) -> dict[str, str]:
     fields = {"common_name": "Issuing CA", "permitted_dns_domains": "corp.example", "ttl": "20000h"}
     issued = vault.write("pki/root/sign-intermediate", csr=csr, **fields)["data"]["certificate"]
     vault.write("constrained/intermediate/set-signed", certificate=f"{issued}\n{roots['pki']}")
-    assert wait_until(lambda: time.time() > old["expiration"] + 1, PATIENCE_S)
+    wait_until(lambda: time.time() > old["expiration"] + 1)
     return roots | {"constrained": roots["pki"]}
 
 

@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 
 from cli.local.chaos.system_faults import clock_skew_prefix
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.diagnosis.advice import commands_in
 from tests.support.nodes.processes import mesh, need
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.external
 
@@ -25,9 +24,7 @@ def test_why_advises_the_rotation_that_repairs_it(tmp_path: Path) -> None:
         supervisor.stop(supervisor.names)
         shutil.rmtree(supervisor.config.node("server-1").data_dir)
         supervisor.wait_ready(supervisor.start(["server-1"], clock_skew_prefix(3 * 86_400)), print)
-        assert wait_until(
-            lambda: supervisor.api("server-1", 10.0).get("/v1/connect/ca/roots").json()["Roots"], PATIENCE_S
-        )
+        wait_until(lambda: supervisor.api("server-1", 10.0).get("/v1/connect/ca/roots").json()["Roots"])
         supervisor.stop(["server-1"])
         site.revive()
         site.lictor("intentions", "create", "web", "api")
@@ -37,8 +34,8 @@ def test_why_advises_the_rotation_that_repairs_it(tmp_path: Path) -> None:
         def why() -> dict[str, str]:
             return json.loads(site.lictor("why", "-json", "web", "api", may_fail=True, quiet=True).stdout)
 
-        assert wait_until(lambda: "is not valid until" in why()["Text"], PATIENCE_S), why()
+        wait_until(lambda: "is not valid until" in why()["Text"], explain=why)
         (advised,) = commands_in(why()["Remedy"])
         assert advised == ["ca", "rotate"]
         site.lictor(*advised)
-        assert wait_until(lambda: why()["Cause"] == "nothing", PATIENCE_S), why()
+        wait_until(lambda: why()["Cause"] == "nothing", explain=why)

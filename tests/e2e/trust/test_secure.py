@@ -35,13 +35,12 @@ from node.security.tls.shared_ca import install_shared_ca
 from node.server.keys.resealing import count_by_key
 from raftstate.model.rows.cluster_keys import DONE, SECURE_STEPS
 from raftstate.state.machine import StateMachine
-from tests.support.api.rpc import eventually
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import Writer, running
 from tests.support.nodes.released import V0_4, command, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.shared_secret import CURRENT, KEYS, holds
 
 pytestmark = pytest.mark.slow

@@ -19,14 +19,13 @@ from cli.commands.check.finding import OK, SKIPPED
 from cli.errors import Rejected, UserFacingError
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
-from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.diagnosis.advice import commands_in
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, call, echoes, is_allowed, is_listening, resolves
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +59,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SetUpHosts]:
         for host, port in zip(webs, ports, strict=True):
             assert "This host may run web" in host.join(server.home / "join.token")
             host.shell(f"lictor services add web -upstream api:{port} -sidecar-port {sidecar_ports.pop()}")
-            assert wait_until(partial(is_allowed, port), PATIENCE_S)
+            wait_until(partial(is_allowed, port))
         yield SetUpHosts(server, webs, ports, spare)
 
 
@@ -81,14 +80,14 @@ def test_status_on_a_client_does_not_count_a_replaced_server(mesh: SetUpHosts) -
     rows = {"Node": "old", "Address": "127.0.0.9", "Service": {"Service": "consul", "Port": 8300}, "Check": down}
     servers.put("/v1/catalog/register", rows)
     try:
-        assert wait_until(lambda: "server-removed" in web.get("/v1/mesh/status").text, PATIENCE_S)
+        wait_until(lambda: "server-removed" in web.get("/v1/mesh/status").text)
         assert web.get("/v1/mesh/status").json()["Servers"] == 1
         assert "no longer vote: old" in mesh.server.shell("lictor check || true")
         problems = servers.get("/v1/mesh/status").json()["Troubles"]
         (remedy,) = (problem["Remedy"] for problem in problems if problem["Code"] == "server-removed")
         assert commands_in(remedy)[0] == ["expel", "old"]
         mesh.server.shell("lictor expel old")
-        assert wait_until(lambda: "server-removed" not in web.get("/v1/mesh/status").text, PATIENCE_S)
+        wait_until(lambda: "server-removed" not in web.get("/v1/mesh/status").text)
     finally:
         servers.put("/v1/catalog/deregister", {"Node": "old"})
 
@@ -140,7 +139,7 @@ def test_flags_change_only_their_part_of_a_definition(mesh: SetUpHosts) -> None:
         rows = api.get("/v1/agent/checks").json().values()
         return {row["Type"]: row["Output"] for row in rows if row["ServiceID"] == "shop"}
 
-    assert wait_until(lambda: str(new_port) in checks()["http"], PATIENCE_S)
+    wait_until(lambda: str(new_port) in checks()["http"])
     assert "No changes" not in server.shell("lictor services add shop -check-http ''")
     assert checks().keys() == {"ttl"}
     server.shell("lictor services deregister -id shop; lictor services remove shop")
@@ -204,7 +203,7 @@ def test_a_missing_upstream_is_added_as_why_advises(mesh: SetUpHosts) -> None:
     assert "lictor intentions create shop api" in server.shell(add)
     server.shell("lictor intentions create shop api")
     assert "intentions create" not in server.shell(f"lictor services add shop -upstream api:{port}")
-    assert wait_until(lambda: is_allowed(port), PATIENCE_S)
+    wait_until(lambda: is_allowed(port))
     server.shell("lictor services remove shop; lictor intentions delete shop api")
     (server.directory / "run/lictor-sidecar@shop.pid").unlink()
 
@@ -268,11 +267,11 @@ def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: SetUpHosts
     web, (port,) = mesh.webs[0], free_ports(1)
     web.stop()
     assert "No changes" not in web.shell("lictor setup join")
-    assert wait_until(lambda: is_listening(mesh.ports[0]) and is_allowed(mesh.ports[0]), PATIENCE_S)
+    wait_until(lambda: is_listening(mesh.ports[0]) and is_allowed(mesh.ports[0]))
     web.shell(f"lictor services add web -upstream api:{port}")
-    assert wait_until(lambda: is_allowed(port), PATIENCE_S)
+    wait_until(lambda: is_allowed(port))
     web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}")
-    assert wait_until(lambda: is_allowed(mesh.ports[0]), PATIENCE_S)
+    wait_until(lambda: is_allowed(mesh.ports[0]))
 
 
 def test_a_consul_configuration_joins_with_a_token_file(mesh: SetUpHosts, tmp_path: Path) -> None:
@@ -286,8 +285,8 @@ def test_a_consul_configuration_joins_with_a_token_file(mesh: SetUpHosts, tmp_pa
     }
     (tmp_path / "agent.json").write_text(json.dumps(config))
     with AgentProcess(tmp_path / "log", "-config-file", str(tmp_path / "agent.json")):
-        assert wait_until(lambda: is_listening(host.http_port), PATIENCE_S)
-        assert wait_until(lambda: resolves(host, "api.service.consul"), PATIENCE_S)
+        wait_until(lambda: is_listening(host.http_port))
+        wait_until(lambda: resolves(host, "api.service.consul"))
         with pytest.raises(Rejected, match="Permission denied"):
             host.api().put("/v1/kv/key", b"value")
 
@@ -298,7 +297,7 @@ def test_an_instance_is_revoked_on_one_node(mesh: SetUpHosts) -> None:
     with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
         assert (echoes(spared), echoes(cut)) == (True, True)
         server.shell("lictor identity revoke -service-id web -node web-2")
-        assert wait_until(lambda: not echoes(cut), PATIENCE_S)
+        wait_until(lambda: not echoes(cut))
         assert echoes(spared)
     assert "instance web on web-2 is revoked" in server.shell("lictor why web api || true")
     with pytest.raises(Rejected, match="instance 'web' on web-2 is revoked"):
@@ -310,7 +309,7 @@ def test_an_instance_is_revoked_on_one_node(mesh: SetUpHosts) -> None:
     (remaining,) = json.loads(server.shell("lictor identity list -json"))
     assert (remaining["Value"], remaining["Reason"]) == (serial, "leaked")
     server.shell(f"lictor identity restore -serial {serial}")
-    assert wait_until(partial(is_allowed, mesh.ports[1]), PATIENCE_S)
+    wait_until(partial(is_allowed, mesh.ports[1]))
 
 
 def follow(host: SetUpHost, title: str) -> str:
@@ -324,7 +323,7 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: SetUpHosts) ->
     with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
         assert (echoes(spared), echoes(cut)) == (True, True)
         output = follow(server, "A client host is compromised")
-        assert wait_until(lambda: not echoes(cut), PATIENCE_S)
+        wait_until(lambda: not echoes(cut))
         assert echoes(spared)
     assert "lictor join-token revoke web-pool" in output
     assert (is_allowed(mesh.ports[0]), is_allowed(mesh.ports[1])) == (True, False)
@@ -336,7 +335,7 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: SetUpHosts) ->
     assert "web-2 was expelled" in expelled.shell("lictor status 2>&1 || true")
     expelled.shell(f"lictor setup join {expelled.flags} -rejoin -token-file {server.home / 'join.token'}")
     expelled.shell(f"lictor services add web -upstream api:{mesh.ports[1]} -sidecar-port {free_ports(1)[0]}")
-    assert wait_until(lambda: is_allowed(mesh.ports[1]), PATIENCE_S)
+    wait_until(lambda: is_allowed(mesh.ports[1]))
     assert "Removed service: web" in expelled.shell("lictor services remove web")
     with pytest.raises(ConnectionRefusedError):
         call(mesh.ports[1])
@@ -344,7 +343,7 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: SetUpHosts) ->
 
 def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: SetUpHosts) -> None:
     server = mesh.server
-    assert wait_until(lambda: any(server.directory.glob("backups/*.snap")), PATIENCE_S), "backups are scheduled"
+    wait_until(lambda: any(server.directory.glob("backups/*.snap")), explain=lambda: "backups are scheduled")
     assert (server.home / "lictor-recovery.key").stat().st_mode & 0o777 == 0o600
     server.shell("lictor kv put kept yes; lictor snapshot save -encrypt backup.snap")
     lost_token, sidecar_log = server.token("management"), mesh.webs[0].directory / "run/lictor-sidecar@web.log"
@@ -359,7 +358,7 @@ def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: SetU
     assert server.shell("lictor kv get kept") == "changed\n"
     server.shell(f"lictor services add restored -sidecar-port {free_ports(1)[0]}")
     for host in (server, mesh.webs[0]):
-        assert wait_until(partial(resolves, host, "restored.service.consul"), PATIENCE_S)
+        wait_until(partial(resolves, host, "restored.service.consul"))
     assert "was deleted" not in sidecar_log.read_text()
 
 
@@ -407,7 +406,7 @@ def test_leaked_keys_are_replaced(mesh: SetUpHosts) -> None:
     follow(server, "A server, the cluster key or the recovery file has leaked")
     assert "was revoked" in mesh.spare.join(server.home / "leaked.token", status=1)
     assert old_key not in (server.directory / "tls/cluster.key").read_bytes()
-    assert wait_until(lambda: all(map(operator.ne, secrets(), old)), PATIENCE_S)
+    wait_until(lambda: all(map(operator.ne, secrets(), old)))
     server.shell("lictor snapshot inspect -recovery-file new-recovery.key new-backup.snap")
     server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")
 

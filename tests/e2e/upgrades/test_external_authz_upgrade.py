@@ -10,14 +10,13 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from raftstate.model.rows.intention import AUDIT, MODE_KEY
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import Web, http_call
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.released import ROOT, V0_5, Agent, agents, command, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +53,7 @@ def test_older_releases_reject_all_calls(tmp_path: Path) -> None:
     with agents() as running, serving_http(Web) as app:
         running["server-1"] = Agent(ROOT, config.path, "server-1")
         running["client-1"] = Agent(released(V0_5), config.path, "client-1")
-        assert wait_until(lambda: new.is_reachable() and old.is_reachable(), PATIENCE_S)
+        wait_until(lambda: new.is_reachable() and old.is_reachable())
         # Audit mode allows every call, and so does the authorization server.
         defaults = {
             "Kind": "proxy-defaults",
@@ -69,14 +68,12 @@ def test_older_releases_reject_all_calls(tmp_path: Path) -> None:
             sidecar(ROOT, old, "old-agent", app, {}),
             sidecar(ROOT, new, "web", free_ports(1)[0], upstreams),
         ):
-            assert wait_until(lambda: all(served()), 2 * PATIENCE_S)
+            wait_until(lambda: all(served()), 2 * PATIENCE_S)
             new.put(
                 "/v1/config", defaults | {"EnvoyExtensions": [{"Name": "builtin/ext-authz", "Arguments": arguments}]}
             )
-            assert wait_until(lambda: not any(served()), PATIENCE_S), served()
-            assert wait_until(lambda: "external authorization" in str(new.get("/v1/agent/checks").json()), PATIENCE_S)
-            assert wait_until(lambda: all("too old for external" in text for text in reasons()), PATIENCE_S), (
-                reasons()
-            )
+            wait_until(lambda: not any(served()), explain=served)
+            wait_until(lambda: "external authorization" in str(new.get("/v1/agent/checks").json()))
+            wait_until(lambda: all("too old for external" in text for text in reasons()), explain=reasons)
             new.put("/v1/config", defaults)
-            assert wait_until(lambda: all(served()), 2 * PATIENCE_S)
+            wait_until(lambda: all(served()), 2 * PATIENCE_S)

@@ -17,9 +17,8 @@ from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.levels import HOLD_KEY, remaining_hold_s
 from tests.support.api.local_backend import LocalBackend
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field
 
 pytestmark = pytest.mark.slow

@@ -17,13 +17,12 @@ import pytest
 
 from cli.api.member_versions import display_version
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps.echoes import CLIENTS, HttpEcho, TcpEcho, echoes
 from tests.support.apps.grpc_echo import grpc_echo_in_thread
 from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import Mesh, cleaned, running
 from tests.support.nodes.released import RELEASES, V0_3, V0_4, V0_7, Release, released
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.state.large_entries import entry, hosts, route, rules
 
 pytestmark = pytest.mark.slow
@@ -82,9 +81,9 @@ def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, r
         def working() -> set[str]:
             return {name for name, (protocol, port) in calls.items() if echoes(protocol, port)}
 
-        assert wait_until(lambda: working() == calls.keys(), PATIENCE_S), calls.keys() - working()
+        wait_until(lambda: working() == calls.keys(), explain=lambda: calls.keys() - working())
         lictor.api().put("/v1/connect/intentions/exact", {"Action": "deny"}, everyone)
-        assert wait_until(lambda: not working(), PATIENCE_S), working()
+        wait_until(lambda: not working(), explain=working)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
@@ -105,7 +104,7 @@ def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_
             version = display_version(release.reported_version)
             return f"mixed versions: {version} on client-2; " in lictor.lictor("members", host=host).stderr
 
-        assert wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT), PATIENCE_S)
+        wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT))
 
 
 def status_at(port: int, host: str, path: str) -> int:
@@ -145,9 +144,9 @@ def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, rel
             )
             command = [sys.executable, "-P", "-m", "cli", "gateway", name, "-http-addr", lictor.hosts[host]]
             stack.enter_context(running(command, env=lictor.environment(variables)))
-        assert wait_until(lambda: statuses("shop999.example") == {503}, PATIENCE_S), statuses("shop999.example")
+        wait_until(lambda: statuses("shop999.example") == {503}, explain=lambda: statuses("shop999.example"))
         lictor.stand("web", "web-1", port=app_port)
-        assert wait_until(lambda: statuses("shop999.example") == {200}, PATIENCE_S), statuses("shop999.example")
+        wait_until(lambda: statuses("shop999.example") == {200}, explain=lambda: statuses("shop999.example"))
         assert statuses("shop1000.example") == statuses("shop0.example", "/other") == {404}
         write_route(1001)
-        assert wait_until(lambda: statuses("shop1000.example") == {200}, PATIENCE_S)
+        wait_until(lambda: statuses("shop1000.example") == {200})

@@ -30,11 +30,10 @@ from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
 from raftstate.state.request_ids import with_digest
 from raftstate.storage.journal_format import decode_header
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.nodes.released import RELEASES, Agent, Release, agents, released, stored_digest
 from tests.support.nodes.rolling_upgrade import NAMES, NEW, finalize, require_refusal, writing
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field, new_kind
 
 pytestmark = pytest.mark.slow

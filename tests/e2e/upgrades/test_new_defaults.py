@@ -9,11 +9,10 @@ import pytest
 from cli.api.client import Api
 from cli.errors import Rejected
 from cli.main import main
-from node.waiting import wait_until
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.released import ROOT, V0_5, V0_7, Agent, agents, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 NAME = "remote-caller-address"
@@ -34,11 +33,11 @@ def test_only_a_new_cluster_starts_with_them(
 
     with agents() as running:
         running["server-1"] = Agent(ROOT if is_new else released(V0_5), config.path, "server-1")
-        assert wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"], PATIENCE_S)
+        wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"])
         assert mentions("upgrade", "-dry-run") != is_new
     with agents() as running:
         running["server-1"] = Agent(ROOT, config.path, "server-1")
-        assert wait_until(api.is_reachable, PATIENCE_S)
+        wait_until(api.is_reachable)
         api.put("/v1/config", {"Kind": "mesh", "NewDefaults": {}})
         assert (NAME in api.get("/v1/operator/new-defaults").json()) == is_new
         assert mentions("check") != is_new
@@ -61,8 +60,8 @@ def test_a_cluster_created_by_0_7_keeps_deleting_service_tokens(tmp_path: Path) 
     api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
     with agents() as running:
         running["server-1"] = Agent(released(V0_7), config.path, "server-1")
-        assert wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"], PATIENCE_S)
+        wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"])
     with agents() as running:
         running["server-1"] = Agent(ROOT, config.path, "server-1")
-        assert wait_until(api.is_reachable, PATIENCE_S)
-        assert wait_until(lambda: "delete-service-tokens" in api.operator.new_defaults().fetch(), PATIENCE_S)
+        wait_until(api.is_reachable)
+        wait_until(lambda: "delete-service-tokens" in api.operator.new_defaults().fetch())

@@ -16,13 +16,12 @@ import pytest
 
 from cli.compiled import ROOT
 from node.version import LICTOR_VERSION
-from node.waiting import wait_until
 from tests.support.apps.echoes import HttpEcho, TcpEcho, echoes
 from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import CLIENTS, Mesh
 from tests.support.nodes.released import V0_4, V0_5, Release, released
 from tests.support.ports import cluster_offset
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -90,7 +89,7 @@ class Traffic:
         self.step = step
         yield
         rounds = self.rounds + 3
-        assert wait_until(lambda: self.rounds >= rounds, PATIENCE_S)
+        wait_until(lambda: self.rounds >= rounds)
 
 
 def deploy(site: Site, peer: str, ports: Mapping[str, int]) -> None:
@@ -117,8 +116,8 @@ def upgrade(name: str, site: Site, traffic: Traffic, affected: set[str]) -> None
     for sidecar in site.backgrounds:
         with traffic.during(f"the reload of {sidecar.name} in {name}"):
             os.kill(sidecar.process.pid, signal.SIGUSR2)
-            assert wait_until(lambda one=sidecar: "is the sidecar now" in one.text(), PATIENCE_S), sidecar.text()
-    assert wait_until(lambda: site.versions() == {LICTOR_VERSION}, PATIENCE_S), site.versions()
+            wait_until(lambda one=sidecar: "is the sidecar now" in one.text(), explain=sidecar.text)
+    wait_until(lambda: site.versions() == {LICTOR_VERSION}, explain=site.versions)
 
 
 @pytest.mark.parametrize(("release", "affected"), [(V0_4, {"web", "http"}), (V0_5, set())], ids=["0.4.0", "0.5.0"])
@@ -147,7 +146,7 @@ def test_no_call_between_peers_fails_during_their_upgrades(
             for protocol in PROTOCOLS:
                 port = int(sites[name].upstream("web", protocol.upper(), host=1).rpartition(":")[2])
                 traffic.ports[f"{protocol} from {name}"] = protocol, port
-        assert wait_until(lambda: not traffic.failing(), PATIENCE_S), traffic.failing()
+        wait_until(lambda: not traffic.failing(), explain=traffic.failing)
 
         with traffic.running():
             for name, site in sites.items():
@@ -155,7 +154,7 @@ def test_no_call_between_peers_fails_during_their_upgrades(
         assert traffic.failed == []
 
         # The link still carries changes, in both directions.
-        assert wait_until(lambda: us.imports_from("eu") and eu.imports_from("us"), PATIENCE_S)
+        wait_until(lambda: us.imports_from("eu") and eu.imports_from("us"))
         for site in (us, eu):
             site.api().write("DELETE", "/v1/config/exported-services/default")
-        assert wait_until(lambda: not us.imports_from("eu") and not eu.imports_from("us"), PATIENCE_S)
+        wait_until(lambda: not us.imports_from("eu") and not eu.imports_from("us"))

@@ -18,8 +18,8 @@ import pytest
 from node.errors import Unsupported
 from node.server.membership.startup import RaftStartup
 from raftstate.state.commands import KVSet
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, make_config
+from tests.support.promises import eventually
 from tests.support.system import archives
 
 ARCHIVE = Path(__file__).parents[2] / "data" / "state-0.1.0.tar.xz"

@@ -18,14 +18,13 @@ from cli.compiled import ROOT
 from node.api.client.client import ApiClient
 from node.config.file import load_config
 from node.security.tls.certificates import ensure_local_pki
-from node.waiting import wait_until
 from raftstate.user_errors import UserFacingError
 from tests.support.api.required_fields import Responses
 from tests.support.client_results import calls
 from tests.support.nodes.dev_agent import running
 from tests.support.nodes.released import RELEASES, V0_1, Agent, Release, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -85,14 +84,14 @@ def is_ready(api: ApiClient) -> bool:
 
 def check_agent(port: int) -> None:
     api = ApiClient(f"127.0.0.1:{port}", PATIENCE_S, TOKEN)
-    assert wait_until(lambda: is_ready(api), PATIENCE_S)
+    wait_until(lambda: is_ready(api))
     responses = Responses()
     read_everything(api, responses)
     for method, path, body in WRITES:
         with suppress(UserFacingError):  # the first release has no prepared queries, for example
             if (response := api.write(method, path, body)).body:
                 responses.add(method, path, response.json())
-    assert wait_until(lambda: api.health.proxies("x").fetch(), PATIENCE_S)
+    wait_until(lambda: api.health.proxies("x").fetch())
     read_everything(api, responses)
     narrow = api.acl.tokens.create({"Policies": [{"Name": "x"}]})["SecretID"]
     for token in (narrow, ""):

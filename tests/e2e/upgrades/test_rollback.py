@@ -25,12 +25,11 @@ from raftstate.replica.snapshots import SnapshotManager
 from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.nodes.released import V0_6, Agent, agents, released
 from tests.support.nodes.rolling_upgrade import NAMES, NEW, finalize, require_refusal, writing
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field, new_kind
 
 pytestmark = pytest.mark.slow

@@ -11,11 +11,10 @@ import pytest
 
 from cli.api.client import Api
 from cli.main import main
-from node.waiting import wait_until
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.released import V0_2, V0_3, V0_4, V0_5, Agent, Release, agents, released
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.state.large_entries import entry
 
 pytestmark = pytest.mark.slow
@@ -41,7 +40,7 @@ def server_of(release: Release, directory: Path) -> Iterator[Api]:
     api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
     with agents() as running:
         running["server-1"] = Agent(released(release), config.path, "server-1")
-        assert wait_until(api.is_reachable, PATIENCE_S)
+        wait_until(api.is_reachable)
         for source, destination in (("edge", "shop"), ("all", "*"), ("front", "shop")):
             pair = {"source": source, "destination": destination}
             api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
@@ -126,9 +125,7 @@ def test_only_the_setups_that_0_5_0_changes_are_named_for_0_4_0(
             ("service-defaults", "two", "reaches only that one"),
             ("service-defaults", "two", "Host or SNI"),
         ]
-        assert wait_until(
-            lambda: api.get("/v1/health/state/critical", {"filter": 'ServiceID == "admin"'}).json(), PATIENCE_S
-        )
+        wait_until(lambda: api.get("/v1/health/state/critical", {"filter": 'ServiceID == "admin"'}).json())
         found = changes_of(api, capsys)
     assert [row[:2] for row in found] == [row[:2] for row in expected]
     assert [words for (*_, words), (*_, change) in zip(expected, found, strict=True) if words not in change] == []

@@ -15,7 +15,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import grpc
 import pytest
 
-from node.waiting import wait_until
 from pytest_lictor import Endpoint
 from pytest_lictor.explore.baseline import Baseline
 from pytest_lictor.explore.calls import Edge, Status, parse_faults
@@ -24,7 +23,7 @@ from pytest_lictor.explore.protocols.http1 import operation_of
 from pytest_lictor.explore.protocols.http2 import Http2
 from pytest_lictor.explore.relay import Relay
 from tests.support.apps.postgres import postgres_as
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 
 @pytest.fixture
@@ -219,7 +218,7 @@ def test_the_outcome_of_a_call_is_recorded(relay, reply, result):
         upstream.sendall(reply)
         upstream.close()
         assert receive(app, 1000) == reply
-    assert wait_until(lambda: results(recording) == [result], PATIENCE_S), results(recording)
+    wait_until(lambda: results(recording) == [result], explain=lambda: results(recording))
 
 
 def test_a_connection_that_fails_before_its_first_call_is_recorded(relay):
@@ -228,7 +227,7 @@ def test_a_connection_that_fails_before_its_first_call_is_recorded(relay):
         passes(app, upstream, b"\0\0\0\x09\0\3\0\0\0")  # PostgreSQL's StartupMessage
         upstream.close()
         assert app.recv(1) == b""
-    assert wait_until(lambda: results(recording) == [("no reply", Status.FAILED)], PATIENCE_S)
+    wait_until(lambda: results(recording) == [("no reply", Status.FAILED)])
     assert names(recording) == ["connect #1"]
 
 
@@ -236,7 +235,7 @@ def test_a_hang_lasts_until_the_run_ends(relay):
     recording = inject(relay, "GET /: hang")
     with connection(relay) as (app, upstream):
         app.sendall(b"GET / HTTP/1.1\r\n\r\n")
-        assert wait_until(lambda: recording.calls, PATIENCE_S)
+        wait_until(lambda: recording.calls)
         relay.stop(recording)
         assert is_reset(app)
         assert upstream.recv(1) == b""
@@ -349,12 +348,12 @@ def test_grpc_faults_hit_one_call_of_a_channel(relay, kind, executed):
             assert call(body, PATIENCE_S, [("key", "a")]) == body
             second = call.future(body, PATIENCE_S, [("key", "b")])
             if kind == "hang":
-                assert wait_until(lambda: len(recording.calls) == 2, PATIENCE_S)
+                wait_until(lambda: len(recording.calls) == 2)
                 assert second.cancel()
             else:
                 assert second.code() == grpc.StatusCode.UNAVAILABLE
             third = partial(call.future, body, PATIENCE_S, [("key", "b")], wait_for_ready=True)
-            assert wait_until(lambda: not third().exception(), PATIENCE_S)  # gRPC may still use the dead connection
+            wait_until(lambda: not third().exception())  # gRPC may still use the dead connection
         server.stop(None).wait()
     assert seen == ["a", *["b"] * (executed - 1)]
 
@@ -399,7 +398,7 @@ def test_postgres_faults(relay, tmp_path):
 
     with postgres_as(tmp_path) as port:
         address = f"host=127.0.0.1 user=app dbname=postgres port={relayed(relay, port)}"
-        assert wait_until(is_ready, PATIENCE_S)
+        wait_until(is_ready)
         for fault in (
             f"{call}: {kind}" for call in ("INSERT #2", "COMMIT") for kind in ("reset", "error", "lost reply")
         ):
@@ -431,7 +430,7 @@ def test_postgres_agrees_with_the_app_after_a_chosen_error(relay, tmp_path):
 
     with postgres_as(tmp_path) as port:
         address = f"host=127.0.0.1 user=app dbname=postgres port={relayed(relay, port)}"
-        assert wait_until(is_ready, PATIENCE_S)
+        wait_until(is_ready)
         with closing(psycopg.connect(address, autocommit=True)) as db:
             for call, state in (("INSERT", states.INERROR), ("COMMIT", states.IDLE)):
                 for prepare in (False, True):  # the simple and the extended protocol

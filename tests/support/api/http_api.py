@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -201,11 +200,3 @@ async def serving(
         await runner.cleanup()
         if own:
             await backend.close()
-
-
-async def eventually(condition: Callable[[], Any], timeout_s: float = PATIENCE_S) -> Any:
-    """Wait for a condition while the event loop runs; fail if it never becomes true."""
-    async with asyncio.timeout(timeout_s):
-        while not (found := condition()):  # noqa: ASYNC110 - the condition is on anything
-            await asyncio.sleep(0.005)
-    return found

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -14,14 +13,6 @@ from node.backend.rpc.methods import Methods
 from node.config.settings import Limits
 from node.security.tls import certificates as pki
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
-from tests.support.promises import PATIENCE_S
-
-
-async def eventually(condition: Callable[[], bool], timeout_s: float = PATIENCE_S) -> None:
-    """Poll for a condition that has no event to wait on."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 def make_pki(directory: Path) -> TlsFiles:

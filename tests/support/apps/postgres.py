@@ -11,9 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cli.commands.demo.stage import is_listening
-from node.waiting import wait_until
 from tests.support.nodes.processes import a_free_port, need, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 
 def _postgres_directory() -> Path | None:
@@ -52,7 +51,7 @@ def postgres_as(folder: Path, *, tls: bool = False) -> Iterator[int]:
             (home / "data" / "pg_hba.conf").write_text("hostssl all all 127.0.0.1/32 trust\n")
             server += ["-c", "ssl=on", "-c", f"ssl_cert_file={home}/cert.pem", "-c", f"ssl_key_file={home}/key.pem"]
         with running([*as_user, *server], cwd=home):
-            assert wait_until(lambda: is_listening(port), PATIENCE_S)
+            wait_until(lambda: is_listening(port))
             yield port
     finally:
         shutil.rmtree(home, ignore_errors=True)

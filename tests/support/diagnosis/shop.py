@@ -14,13 +14,12 @@ from http.client import HTTPException
 from typing import Any
 
 from cli.local.cluster.ports import free_ports
-from node.waiting import wait_until
 from tests.support.apps import picky_app
 from tests.support.diagnosis.advice import commands_in
 from tests.support.gateways.ingress import certificate_for
 from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.system.firewall import Firewall
 
 SEED = 7
@@ -100,10 +99,8 @@ class Shop:
         return dict(self.api.get("/v1/mesh/status", {"fresh": ""}).json())
 
     def await_health(self) -> None:
-        assert wait_until(lambda: get(f"{self.url}/cart")[0] == 200, PATIENCE_S)
-        assert wait_until(lambda: (now := self.status())["Healthy"] and not now["Troubles"], PATIENCE_S), (
-            self.status()
-        )
+        wait_until(lambda: get(f"{self.url}/cart")[0] == 200)
+        wait_until(lambda: (now := self.status())["Healthy"] and not now["Troubles"], explain=self.status)
 
     def await_problem(self, words: str) -> dict[str, Any]:
         """Wait until the first finding is a problem that contains these words."""
@@ -185,7 +182,7 @@ class Shop:
         self.write_gateway({"Name": "tls", "Port": self.tls_port, "TLS": {"Certificates": [reference]}})
         self.write_route(section="")
         url = f"https://127.0.0.1:{self.tls_port}/cart"
-        assert wait_until(lambda: get(url, valid.certificate)[0] == 200, PATIENCE_S)
+        wait_until(lambda: get(url, valid.certificate)[0] == 200)
         self.await_health()
         pair = expiring()
         self.api.put("/v1/config", reference | {"Certificate": pair.certificate, "PrivateKey": pair.private_key})

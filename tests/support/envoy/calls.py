@@ -11,7 +11,6 @@ import ssl
 import threading
 import time
 
-from node.waiting import wait_until
 from tests.support.envoy.sidecars import (
     GREETING,
     TIMEOUT_S,
@@ -19,7 +18,7 @@ from tests.support.envoy.sidecars import (
     envoy_admin,
 )
 from tests.support.nodes.processes import Mesh
-from tests.support.promises import Since
+from tests.support.promises import Since, wait_until
 
 ENDED_S = 2.5
 """A connection ends within Envoy's drain time, 1 s, and what the push takes."""
@@ -56,17 +55,19 @@ class Busy:
 
 def ends(one: Busy | Stream, since: Since) -> None:
     """Wait for a connection to close soon after a revocation at ``since``."""
-    assert wait_until(lambda: one.ended_at, TIMEOUT_S), "it goes on"
+    wait_until(lambda: one.ended_at, TIMEOUT_S, explain=lambda: "it goes on")
     since.took(ENDED_S, "the withdrawal", at=one.ended_at)
 
 
 def untouched(mesh: Mesh, envoy: str, *lines: Busy) -> None:
     """Wait until an Envoy has finished closing connections, and check that these ones are still open."""
-    assert wait_until(lambda: stat(mesh, envoy, "listener_manager.total_filter_chains_draining") == 0, TIMEOUT_S)
+    wait_until(lambda: stat(mesh, envoy, "listener_manager.total_filter_chains_draining") == 0, TIMEOUT_S)
     counts = [one.exchanges for one in lines]
-    assert wait_until(lambda: all(one.exchanges > n + 5 for one, n in zip(lines, counts, strict=True)), TIMEOUT_S), [
-        one.ended_at for one in lines
-    ]
+    wait_until(
+        lambda: all(one.exchanges > n + 5 for one, n in zip(lines, counts, strict=True)),
+        TIMEOUT_S,
+        explain=lambda: ([one.ended_at for one in lines]),
+    )
     assert stat(mesh, envoy, "listener_manager.listener_modified") == stat(
         mesh, envoy, "listener_manager.listener_in_place_updated"
     ), "the listener itself was replaced, and all connections with it"

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from cli.api.client import Api
-from node.waiting import wait_until
 from raftstate.model.values.caller_name import caller_name
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.provider import Signer
 
 Headers = Sequence[tuple[str, str]]
@@ -120,7 +119,7 @@ class Sidecars:
                 for kind, envoy in callers.items():
                     found = envoy.admitted(request)
                     if found < wanted and request in same and kind != OUTDATED:  # a filter may be on its way
-                        found = wait_until(lambda: envoy.admitted(request), PATIENCE_S)  # noqa: B023 - called here
+                        found = wait_until(lambda: envoy.admitted(request))  # noqa: B023 - called here
                     if found > wanted or (request in same and found < wanted and kind != OUTDATED):
                         wrong.append((kind, found, rows[0], request))
             for one in (lictor, *callers.values()):
@@ -140,7 +139,9 @@ class Sidecars:
         self._api.put("/v1/config", {"Kind": "service-intentions", "Name": "site", "Sources": sources})
         asks: list[Request] = [("GET", path, ()) for path in (mark, "/")]
         for kind, last in self.callers("last").items():
-            assert wait_until(lambda one=last: [one.admitted(ask) for ask in asks] == [False, True], PATIENCE_S), kind
+            wait_until(
+                lambda one=last: [one.admitted(ask) for ask in asks] == [False, True], explain=lambda kind=kind: kind
+            )
             last.close()
 
 

@@ -19,12 +19,12 @@ from typing import Any, ClassVar
 
 from cli.api.client import Api
 from node.processes.sidecar.ready_line import READY
-from node.waiting import wait_until
 from tests.support.apps.threads import QuietHandler, serving
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, echo
 from tests.support.nodes.dev_agent import LICTOR as COMMAND
 from tests.support.nodes.dev_agent import dev_agent, running
 from tests.support.ports import free_ports
+from tests.support.promises import wait_until
 
 PROXIES = (LICTOR, ENVOY)
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
@@ -110,7 +110,7 @@ class Mesh:
 
     def wait_until_ready(self, but_last: int = 0) -> None:
         for log in self._logs[: -but_last or None]:
-            assert wait_until(lambda log=log: READY in log.read_text(), TIMEOUT_S), log.read_text()
+            wait_until(lambda log=log: READY in log.read_text(), TIMEOUT_S, explain=log.read_text)
 
 
 def _allow_callers(service: str, **fields: str) -> dict[str, Any]:
@@ -256,6 +256,6 @@ def expect(
             replies = (run.request(line, headers, caller) for _ in range(calls))
             return {of(reply) if reply.status == 200 else reply.status for reply in replies}
 
-        assert wait_until(lambda: observe() == set(outcomes), TIMEOUT_S), (line, caller, observe())
+        wait_until(lambda: observe() == set(outcomes), TIMEOUT_S, explain=lambda: ((line, caller, observe())))
 
     return step

@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from node.waiting import wait_until
 from tests.support.envoy.calls import Busy, answer
 from tests.support.envoy.sidecars import TIMEOUT_S, Web, call, tls_of
 from tests.support.nodes.processes import Mesh
+from tests.support.promises import wait_until
 
 
 def streaming(mesh: Mesh) -> set[str]:
@@ -44,7 +44,7 @@ class StreamingApp(Web):
 def busy(*addresses: str) -> Iterator[list[Busy]]:
     """Hold a busy connection to each of these."""
     for address in addresses:
-        assert wait_until(lambda at=address: call(at) != b"", TIMEOUT_S), address
+        wait_until(lambda at=address: call(at) != b"", TIMEOUT_S, explain=lambda address=address: address)
     found = [Busy(address) for address in addresses]
     try:
         yield found

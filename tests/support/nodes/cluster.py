@@ -12,10 +12,10 @@ from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.security.tls import certificates as pki
 from node.server.node import ServerNode
-from tests.support.api.rpc import eventually
 from tests.support.nodes.in_process import leader_among, start_member
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
+from tests.support.promises import eventually
 
 
 def make_config(directory: Path, servers: int, clients: int, extra: str = "") -> ClusterConfig:

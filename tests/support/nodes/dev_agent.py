@@ -9,11 +9,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from cli.commands.demo.stage import is_listening
-from node.waiting import wait_until
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
 from tests.support.nodes.teardown import ask_to_stop
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 STOP_S = 15.0
 
@@ -62,5 +61,5 @@ def dev_agent(directory: Path, *flags: str) -> Iterator[str]:
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"
     with AgentProcess(log, "-dev", "-hcl", ports, *flags):
-        assert wait_until(lambda: answers(f"127.0.0.1:{http}"), PATIENCE_S), log.read_text()
+        wait_until(lambda: answers(f"127.0.0.1:{http}"), explain=log.read_text)
         yield f"127.0.0.1:{http}"

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 
 from tests.support.nodes.federation import Datacenter, Federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 
 @contextlib.asynccontextmanager
@@ -33,19 +33,11 @@ async def clusters(directory: Path, **options: dict[str, Any]) -> AsyncIterator[
             await made.close()
 
 
-async def wait_until(read: Callable[[], Awaitable[Any]], expected: Any) -> None:
-    """Poll until ``read`` returns ``expected``."""
-    deadline = asyncio.get_running_loop().time() + PATIENCE_S
-    while (seen := await read()) != expected:
-        assert asyncio.get_running_loop().time() < deadline, f"expected {expected!r}, but saw {seen!r}"
-        await asyncio.sleep(0.02)
-
-
 async def wait_for_state(cluster: Datacenter, name: str, state: str, node: str = "server-1") -> None:
     async def read() -> str:
         return str((await cluster.get(f"/v1/peering/{name}", node=node))["State"])
 
-    await wait_until(read, state)
+    await eventually(read, equals=state)
 
 
 async def generate_token(cluster: Datacenter, name: str, **fields: Any) -> str:

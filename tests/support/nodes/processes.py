@@ -24,10 +24,9 @@ from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_ports
 from cli.local.cluster.processes import PAUSED
 from cli.local.cluster.supervisor import NodeStatus, Supervisor
-from node.waiting import wait_until
 from tests.support.nodes.teardown import ask_to_stop
 from tests.support.ports import cluster_offset
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 CLIENTS = 2
@@ -81,7 +80,7 @@ class Mesh(DemoRunner):
 
     def wait_leader(self, other_than: str = "") -> str:
         """Wait for a leader."""
-        leader = wait_until(lambda: (name := self.supervisor.leader()) != other_than and name, PATIENCE_S)
+        leader = wait_until(lambda: (name := self.supervisor.leader()) != other_than and name)
         assert leader, "no leader was elected"
         return leader
 
@@ -92,7 +91,7 @@ class Mesh(DemoRunner):
             applied = [one.applied for one in self.status().values() if one.role == "server"]
             return min(applied) == max(applied) > 0
 
-        assert wait_until(level, PATIENCE_S), self.status()
+        wait_until(level, explain=self.status)
 
     def environment(self, more: Mapping[str, str] | None = None) -> dict[str, str]:
         """Return the environment for running ``lictor`` on host A."""

@@ -25,13 +25,6 @@ WAIT_S = PATIENCE_S
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-async def until(condition: Callable[[], bool], timeout_s: float = WAIT_S) -> None:
-    """Wait until ``condition`` holds; fail when it does not in time."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - any condition, not only events
-            await asyncio.sleep(0.002)
-
-
 class App:
     """A TCP app on loopback."""
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,7 +10,7 @@ import aiohttp
 
 from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.released import ROOT, Agent
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 SERVERS = ("server-1", "server-2", "server-3")
 LOG, SECRET = "/v1/operator/audit-log", "hunter2"
@@ -20,12 +18,7 @@ LOG, SECRET = "/v1/operator/audit-log", "hunter2"
 
 async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
     """Return a condition's first true result. Nodes may be down meanwhile."""
-    async with asyncio.timeout(4 * PATIENCE_S):
-        while True:
-            with suppress(aiohttp.ClientError, AssertionError):
-                if result := await condition():
-                    return result
-            await asyncio.sleep(0.1)
+    return await eventually(condition, 4 * PATIENCE_S, ignoring=(aiohttp.ClientError, AssertionError))
 
 
 @dataclass

@@ -12,9 +12,8 @@ from pathlib import Path
 
 from cli.api.client import Api
 from cli.errors import UserFacingError
-from node.waiting import wait_until
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=")
 
@@ -55,4 +54,4 @@ def holds(condition: Callable[[], object]) -> None:
         except (UserFacingError, OSError, http.client.HTTPException):
             return False
 
-    assert wait_until(attempt, 2 * PATIENCE_S), "see the logs"
+    wait_until(attempt, 2 * PATIENCE_S, explain=lambda: "see the logs")

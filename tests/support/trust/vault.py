@@ -11,10 +11,9 @@ from typing import Any
 import pytest
 import requests
 
-from node.waiting import wait_until
 from tests.support.nodes.dev_agent import running
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 PROGRAM = os.environ.get("VAULT_PROGRAM", "")
 SIGN_POLICY = 'path "pki/root/sign-intermediate" { capabilities = ["update"] }'
@@ -59,12 +58,12 @@ class Vault:
         """Start and unseal it."""
         log, config = self._directory / "vault.log", f"-config={self._directory / 'vault.hcl'}"
         self._process.enter_context(running(PROGRAM, "server", config, log=log))
-        assert wait_until(self._health, PATIENCE_S), log.read_text()
+        wait_until(self._health, explain=log.read_text)
         if not self._token:
             keys = self.write("sys/init", secret_shares=1, secret_threshold=1)
             self._token, self._unseal_key = keys["root_token"], keys["keys"][0]
         self.write("sys/unseal", key=self._unseal_key)
-        assert wait_until(lambda: self._health() == 200, PATIENCE_S), log.read_text()
+        wait_until(lambda: self._health() == 200, explain=log.read_text)
 
     def stop(self) -> None:
         self._process.close()

@@ -13,9 +13,8 @@ from node.config.consul.host import Host
 from node.config.consul.merge import merge
 from node.config.consul.translate import DEV, translate
 from node.errors import ConfigErrors
-from node.waiting import wait_until
 from tests.support.api.fake_agent import Reply, agent
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import wait_until
 
 HOST = Host("web-1", {"lo": ["127.0.0.1"]})
 
@@ -60,7 +59,7 @@ def test_a_program_gets_the_state_after_each_change(tmp_path: Path) -> None:
     with agent(script) as fake:
         watchers = Watchers(fake.address)
         watchers.replace(parse_watches(of({"type": "nodes", "handler": f"cat >> {log}; exit 1"})))
-        assert wait_until(lambda: log.exists() and log.read_text().count("\n") == 2, PATIENCE_S)
+        wait_until(lambda: log.exists() and log.read_text().count("\n") == 2)
         watchers.replace([])
     assert [json.loads(line) for line in log.read_text().splitlines()] == [[{"Node": "n1"}], [{"Node": "n2"}]]
 
@@ -73,7 +72,7 @@ def test_a_url_gets_the_state_after_each_change() -> None:
         config = {"path": f"http://{told.address}/changed?a=b", "method": "PUT", "header": {"X-Two": ["1", "2"]}}
         watchers = Watchers(fake.address)
         watchers.replace(parse_watches(of({"type": "nodes", "handler_type": "http", "http_handler_config": config})))
-        assert wait_until(lambda: len(told.bodies) == 2, PATIENCE_S)
+        wait_until(lambda: len(told.bodies) == 2)
         watchers.replace([])
     assert [json.loads(body) for body in told.bodies] == [[{"Node": "n1"}], [{"Node": "n2"}]]
     assert {request[:2] for request in told.requests} == {("PUT", "/changed?a=b")}

@@ -27,8 +27,8 @@ from node.agent.checks.runner import CheckResult, Thresholds, run_check, run_pro
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, Node, ServiceInstance
 from raftstate.state import commands
-from tests.support.api.http_api import eventually, serving
-from tests.support.promises import PATIENCE_S
+from tests.support.api.http_api import serving
+from tests.support.promises import PATIENCE_S, eventually
 
 
 async def once(definition: CheckDefinition) -> CheckResult:

@@ -22,8 +22,8 @@ from raftstate.model.rows.migration import ConsulServers, Handover, Phase, Stage
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.migration_tables import job_of, migration_of
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
+from tests.support.promises import eventually
 
 URLS = ("http://consul.example:8500",)
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -15,6 +15,7 @@ import pytest
 from proxy.logs import line_writer
 from proxy.logs.line_writer import Descriptor, LineWriter
 from raftstate.metrics import Counter
+from tests.support.promises import wait_until
 
 
 class Disk:
@@ -88,7 +89,7 @@ def test_dropped_lines_are_reported_without_waiting_for_another_line(monkeypatch
         writer.put(b"lost\n")
         writer.flush()
         disk.full = False
-        assert until(lambda: disk.text == b"(1 line missing here: No space left on device)\n")
+        wait_until(lambda: disk.text == b"(1 line missing here: No space left on device)\n", 10)
 
 
 def test_drops_from_structured_output_are_reported_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
@@ -104,13 +105,6 @@ def test_drops_from_structured_output_are_reported_in_the_log(caplog: pytest.Log
         assert caplog.records[-1].getMessage() == "disk: 1 line missing here: No space left on device"
 
 
-def until(condition: Callable[[], bool]) -> bool:
-    give_up_at = time.monotonic() + 10
-    while not condition() and time.monotonic() < give_up_at:
-        time.sleep(0.002)
-    return condition()
-
-
 def test_an_unread_pipe_does_not_block() -> None:
     out, into = os.pipe()
     writer = LineWriter(Descriptor("pipe", into), queue_bytes_max=1000, dropped=Counter())
@@ -120,7 +114,7 @@ def test_an_unread_pipe_does_not_block() -> None:
     for _ in range(10_000):
         writer.put(line)
     assert time.monotonic() - began < 5
-    assert until(lambda: writer.dropped > 9000)
+    wait_until(lambda: writer.dropped > 9000, 10)
     read = b""
 
     def drain() -> None:
@@ -131,7 +125,7 @@ def test_an_unread_pipe_does_not_block() -> None:
     reader = threading.Thread(target=drain)
     reader.start()
     writer.put(b"end\n")
-    assert until(lambda: writer.flush() or writer.put(b"end\n") or b"end\n" in read)
+    wait_until(lambda: writer.flush() or writer.put(b"end\n") or b"end\n" in read, 10)
     writer.close()
     os.close(into)
     reader.join()

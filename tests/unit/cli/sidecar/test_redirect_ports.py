@@ -18,8 +18,8 @@ from proxy.redirect import installed
 from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Redirection
 from tests.support.api import fake_agent
-from tests.support.api.http_api import eventually
 from tests.support.api.sidecar_cache import STARTING, Servers, agent, opened, section, sections
+from tests.support.promises import eventually
 from tests.support.sidecars.scripted_agent import UNVERIFIED
 
 SERVICES = json.dumps({"web-sidecar-proxy": {"Port": 20000, "Proxy": {"DestinationServiceName": "web"}}}).encode()

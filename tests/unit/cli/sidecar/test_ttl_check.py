@@ -9,9 +9,8 @@ import pytest
 
 from cli.api.client import Api
 from node.processes.sidecar import app_checks
-from node.waiting import wait_until
 from tests.support.api.http_api import serving
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 
 async def test_a_restart_makes_an_expired_check_pass_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

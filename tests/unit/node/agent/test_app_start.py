@@ -13,8 +13,9 @@ import pytest
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.definitions.services_and_checks import ServiceDefinition
 from raftstate.model.proxy.sidecar_headers import ENVOY
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.nodes.small_mesh import poll
+from tests.support.promises import eventually
 
 
 @pytest.fixture

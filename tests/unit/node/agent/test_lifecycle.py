@@ -18,9 +18,9 @@ from node.version import LICTOR_VERSION
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.rows.catalog import VERSION_META, Check, Node, ServiceInstance
 from raftstate.state import commands
-from tests.support.api.http_api import SigningBackend, TestCa, eventually, serving
+from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.api.sidecar_stream import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream, register
-from tests.support.promises import PATIENCE_S, promptly
+from tests.support.promises import PATIENCE_S, eventually, promptly
 
 
 async def backend() -> SigningBackend:
@@ -38,13 +38,6 @@ async def statuses(made: SigningBackend, node: str = "n1") -> dict[str, str]:
     return {row["CheckID"]: row["Status"] for row in (await made.query("health.node", {"node": node})).value}
 
 
-async def until(condition: Any, timeout_s: float = PATIENCE_S) -> None:
-    """Await an awaitable condition."""
-    async with asyncio.timeout(timeout_s):
-        while not await condition():  # noqa: ASYNC110 - the condition may be on anything
-            await asyncio.sleep(0.01)
-
-
 async def test_registration_survives_a_restart_and_a_lost_catalog(tmp_path: Path) -> None:
     first = await backend()
     async with serving(tmp_path, backend=first) as node:
@@ -60,7 +53,7 @@ async def test_registration_survives_a_restart_and_a_lost_catalog(tmp_path: Path
             held = await services_of(second)
             return set(held) == {"echo-server-1", "echo-client-1"} and "disk" in await statuses(second)
 
-        await until(there)
+        await eventually(there)
         assert (await second.query("catalog.node", {"node": "n1"})).value["Node"]["ID"] == node_id
     await second.close()
 
@@ -76,11 +69,11 @@ async def test_an_outdated_version_in_the_catalog_is_replaced(
             rows = (await made.query("catalog.nodes", {})).decode(list[Node])
             return [row.meta.get(VERSION_META) for row in rows] == [LICTOR_VERSION]
 
-        await until(current)
+        await eventually(current)
         own = node.agent.node_row()
         await eventually(lambda: node.agent.sync.pending == 0)  # a comparison skips a row whose push is in flight
         (await made.apply(commands.RegisterNode(replace(own, meta={**own.meta, VERSION_META: "0.3.0"})))).unwrap()
-        await until(current)
+        await eventually(current)
     await made.close()
 
 
@@ -103,14 +96,14 @@ async def test_the_catalog_is_reconciled_in_both_directions(tmp_path: Path) -> N
                 "echo-client-1",
             } and "ghost" not in await statuses(made)
 
-        await until(registered)
+        await eventually(registered)
         await eventually(lambda: node.agent.sync.pending == 0)
         assert "stranger" in await services_of(made)  # until the next periodic comparison, as in Consul
         assert "ghost" in await statuses(made)
         node.agent.sync.compare_now()
-        await until(healed)
+        await eventually(healed)
         await made.apply(commands.DeregisterNode("n1"))
-        await until(healed)
+        await eventually(healed)
         changed = ServiceInstance(node="n1", id="echo-server-1", service="echo-server", port=1)
         await made.apply(commands.RegisterService(changed))
 
@@ -120,8 +113,8 @@ async def test_the_catalog_is_reconciled_in_both_directions(tmp_path: Path) -> N
         async def node_is_alive() -> bool:
             return (await statuses(made)).get("serfHealth") == "passing"
 
-        await until(port_is_back)
-        await until(node_is_alive)
+        await eventually(port_is_back)
+        await eventually(node_is_alive)
     await made.close()
 
 
@@ -151,7 +144,7 @@ async def test_a_service_registered_without_servers_reaches_the_catalog_later(tm
         async def there() -> bool:
             return set(await services_of(made)) == {"echo-server-1", "echo-client-1"}
 
-        await until(there)
+        await eventually(there)
     await made.close()
 
 
@@ -184,7 +177,7 @@ async def test_one_stream_per_sidecar_and_critical_at_its_end(tmp_path: Path) ->
             return (await statuses(made))[check] == "critical"
 
         async with promptly(2.0, "noticing that the sidecar is gone"):
-            await until(critical, PATIENCE_S)
+            await eventually(critical)
         assert "echo-server-1-sidecar-proxy" in await services_of(made)
         again = await open_stream(node, "echo-server-1-sidecar-proxy", SERVER_SIDECAR)
         await again.until(lambda known: known.get("Leaf"))
@@ -259,7 +252,7 @@ async def test_sidecar_outlives_the_agent(tmp_path: Path) -> None:
         async def critical() -> bool:
             return (await statuses(made))[check] == "critical"
 
-        await until(critical)
+        await eventually(critical)
     await made.close()
 
 
@@ -360,7 +353,7 @@ async def test_a_registration_fails_on_a_full_disk_and_changes_nothing(
         async def as_before() -> bool:
             return {row["ID"]: row["Port"] for row in (await services_of(made)).values()} == {"web": 1}
 
-        await until(as_before)
+        await eventually(as_before)
         assert {key: row["Port"] for key, row in (await node.get("/v1/agent/services")).items()} == {"web": 1}
     await made.close()
 
@@ -441,7 +434,7 @@ async def test_node_row_is_corrected(tmp_path: Path) -> None:
         async def corrected() -> bool:
             return (await made.query("catalog.node", {"node": "n1"})).value["Node"]["Address"] == "127.0.0.1"
 
-        await until(corrected)
+        await eventually(corrected)
     await made.close()
 
 
@@ -468,7 +461,7 @@ async def test_a_host_with_a_live_nodes_name_waits_until_that_node_fails(tmp_pat
             there = bool(row) and row["Node"]["Address"] == "127.0.0.1" and set(row["Services"]) == {"web"}
             return there and (await statuses(made)).get("serfHealth") == "passing"
 
-        await until(replaced)
+        await eventually(replaced)
     await made.close()
 
 
@@ -512,7 +505,7 @@ async def test_a_host_whose_first_push_was_rejected_waits_until_the_other_host_f
         async def replaced() -> bool:
             return set(await services_of(made)) == {"web"} and await statuses(made) == {"serfHealth": "passing"}
 
-        await until(replaced)
+        await eventually(replaced)
         assert "the catalog rejected node n1: " in caplog.text
     await made.close()
 
@@ -526,7 +519,7 @@ async def test_a_leaving_node_is_out_of_the_catalog_before_the_response(tmp_path
         node.agent.sync.compare_now()
     assert isinstance(made.applied[-1], commands.DeregisterNode)
     async with serving(tmp_path, backend=made):
-        await until(lambda: services_of(made))
+        await eventually(lambda: services_of(made))
     await made.close()
 
 

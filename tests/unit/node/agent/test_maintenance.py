@@ -22,7 +22,8 @@ from raftstate.model.rows.catalog import CRITICAL, ENVOY_DRAIN_REASON, Check, In
 from raftstate.model.rows.exported_instance import exported_instance
 from raftstate.model.rows.mesh_gateway import service_route
 from raftstate.state.catalog_queries import health_connect
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
+from tests.support.promises import eventually
 
 SERVICE, NODE, FAILING = "_service_maintenance:api", "_node_maintenance", "http"
 

@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from node.backend.state_reads.live_views import View, Views
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
 from tests.support.api.local_backend import LocalBackend
+from tests.support.promises import eventually
 
 GONE = "gone-7b1f"
 STRANGE = (type, FunctionType, ModuleType, logging.Logger, LocalBackend, View, Views)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftstate.model.rows.catalog import NODE_WARNING
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import eventually
 
 
 async def stored_warnings(node: Node) -> list[str]:

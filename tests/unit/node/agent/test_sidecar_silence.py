@@ -19,9 +19,10 @@ from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.proxy.route_traffic import RouteCounts
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
 from tests.support.api.sidecar_check import CHECK, SIDECAR, opened, status
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
+from tests.support.promises import eventually
 
 
 @pytest.mark.slow

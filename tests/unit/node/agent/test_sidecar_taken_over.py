@@ -6,9 +6,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.api.sidecar_check import SIDECAR, status
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
+from tests.support.promises import eventually
 
 ANSWER = f"/v1/agent/connect/answer/{SIDECAR}"
 

@@ -17,7 +17,8 @@ from node.errors import NoLeader, Refused
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands
 from tests.support.api.acl import ROOT, ask, guarded, token_with
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import eventually
 
 RULES = 'service_prefix "web" { policy = "write" }'
 SIDECAR = {

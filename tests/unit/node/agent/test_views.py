@@ -12,7 +12,7 @@ from node.backend.interface import ViewEvent
 from node.backend.state_reads.live_views import View, Views
 from node.errors import NodeError, Unreachable
 from raftstate.model.rows.catalog import Node
-from tests.support.api.http_api import eventually
+from tests.support.promises import eventually
 
 
 class Feed:

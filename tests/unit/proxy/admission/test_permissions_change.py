@@ -11,8 +11,7 @@ from proxy.authz import Decision, Request
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, STREAMS_MAX
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, policy_of, rig
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import until
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.sidecars.open_requests import SOURCES, silent
 from tests.unit.proxy.http.h2.support_inbound import setting
 
@@ -27,7 +26,7 @@ async def test_http1_is_reauthorized_by_headers_only_for_callers_whose_permissio
     async with rig(App(answer=silent), policy) as r:
         reader, writer = await r.connect()
         writer.write(b"GET /a HTTP/1.1\r\nHost: db\r\nX-Key: 1\r\n\r\n")
-        await until(lambda: bool(r.app.seen))
+        await eventually(lambda: bool(r.app.seen))
         r.policy = policy_of(only(HTTPMatch(path_prefix="/", header=(HeaderMatch(name="x-key", exact="1"),))))
         assert r.http.recheck(SOURCES) == 0
         r.policy = policy_of(only(HTTPMatch(path_prefix="/", header=(HeaderMatch(name="x-key", exact="2"),))))
@@ -44,7 +43,7 @@ async def test_an_ambiguous_path_is_not_allowed_after_the_change() -> None:
     async with rig(App(answer=silent), policy_of(default=True)) as r:
         reader, writer = await r.connect()
         writer.write(b"GET /public/../secret/../public/a HTTP/1.1\r\nHost: db\r\n\r\n")
-        await until(lambda: bool(r.app.seen))
+        await eventually(lambda: bool(r.app.seen))
         assert r.app.seen[0].target == "/public/../secret/../public/a", "no permissions: passed on as it came"
         r.policy = policy_of(only(HTTPMatch(path_prefix="/public")))
         assert r.http.recheck(SOURCES) == 1
@@ -60,7 +59,7 @@ async def test_a_denied_upload_is_aborted_and_an_allowed_one_loses_its_trailers(
             writer.write(
                 b"POST /" + target + b" HTTP/1.1\r\nHost: db\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
             )
-        await until(lambda: r.app.raw.count(b"POST") == 2)
+        await eventually(lambda: r.app.raw.count(b"POST") == 2)
         r.policy = policy_of(only(HTTPMatch(path_exact="/kept")))
         assert r.http.recheck(SOURCES) == 1
         async with asyncio.timeout(PATIENCE_S):

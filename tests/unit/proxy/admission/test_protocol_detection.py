@@ -17,7 +17,7 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import READ_LIMIT_BYTES, Channel, EarlyBuffer
 from proxy.router.h2_app import AppHttp2Connection
 from tests.support.http.inbound import Caller, InboundSide
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, End, Sink
 
 
@@ -92,7 +92,7 @@ async def test_an_app_that_was_lost_before_the_first_request_is_dialed_again() -
             conn.send_headers(1, [(":method", "GET"), (":scheme", "http"), (":authority", "a"), (":path", "/")], True)
             first = conn.data_to_send()
         client.peer.write(first)
-        await until(lambda dialed=dialed: bool(dialed and dialed[0].out))
+        await eventually(lambda dialed=dialed: bool(dialed and dialed[0].out))
         await entry.close()
 
 

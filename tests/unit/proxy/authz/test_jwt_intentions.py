@@ -16,8 +16,8 @@ from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Pe
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, VerifyClaim
 from raftstate.model.values.identity import Identity
 from tests.support.http.filter import App, rig
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import Mesh
 from tests.support.sidecars.open_requests import SOURCES, silent
 from tests.support.trust.jwt import ISSUER, JWT, SIGNER, WHOLE, provider
 
@@ -83,7 +83,7 @@ async def test_an_in_flight_request_keeps_its_token() -> None:
         reader, writer = await r.connect()
         login = f"Authorization: Bearer {SIGNER.token(iss=ISSUER)}\r\n"
         writer.write(f"GET /a?access_token= HTTP/1.1\r\nHost: db\r\n{login}\r\n".encode())
-        await until(lambda: bool(r.app.seen))
+        await eventually(lambda: bool(r.app.seen))
         now[0] += 3600
         r.policy = policy(HTTPMatch(path_exact="/a"))
         assert r.http.recheck(SOURCES) == 0

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.unit.proxy.filters.stage import SIDECAR, Server, stage
 
 
@@ -21,7 +21,7 @@ async def test_new_requests_go_to_the_new_port(version, in_flight) -> None:
         if in_flight:
             s.server.open.clear()
         first = asyncio.create_task(s.request())
-        await until(lambda: bool(s.server.seen) if in_flight else first.done())
+        await eventually(lambda: bool(s.server.seen) if in_flight else first.done())
         await s.callee.push(self=replace(s.callee.sidecar.config.self, local_port=port))
         s.server.open.set()
         assert (await first).status == 200

@@ -16,7 +16,7 @@ from proxy.filters.fault import FaultFilter
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_tests import Fault, RequestTests
 from tests.support.http.filter import App, policy_of, rig
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.unit.proxy.filters.stage import INGRESS, stage
 from tests.unit.proxy.http.h2.support_inbound import setting
 
@@ -75,7 +75,7 @@ async def test_a_delayed_request_is_dropped_if_its_client_leaves_or_loses_permis
         gone.write(GET)
         reader, denied = await r.connect()
         denied.write(GET)
-        await until(lambda: sum(one._exchange is not None for one in r.http.connections) == 2)
+        await eventually(lambda: sum(one._exchange is not None for one in r.http.connections) == 2)
         gone.transport.abort()
         r.policy = policy_of()
         r.http.recheck({("web", "web-1")})
@@ -99,9 +99,9 @@ async def test_a_disconnected_client_is_released_before_its_delay_ends(monkeypat
         r.http.configure(tests=entries(Fault(100, 300.0)))
         _, gone = await r.connect()
         gone.write(GET)
-        await until(lambda: len(timers) == 1)
+        await eventually(lambda: len(timers) == 1)
         next(iter(r.http.connections)).terminate(ConnectionResetError())
-        await until(timers[0].cancelled)
+        await eventually(timers[0].cancelled)
         gone.close()
     async with setting() as s:
         s.side.configure(tests=entries(Fault(100, 300.0)))
@@ -119,7 +119,7 @@ async def test_http2_and_grpc() -> None:
         plain, grpc = s.request(), s.request("/a", ("content-type", "application/grpc"))
         await s.step()
         assert s.client.of(h2.events.ResponseReceived) == []
-        await until(lambda: len(s.client.of(h2.events.ResponseReceived)) == 2)
+        await eventually(lambda: len(s.client.of(h2.events.ResponseReceived)) == 2)
         answers = {one.stream_id: dict(one.headers) for one in s.client.of(h2.events.ResponseReceived)}
         assert (answers[plain][":status"], answers[grpc]["grpc-status"]) == ("503", "14")
         s.side.configure(tests=entries(Fault(100, 0.05)))

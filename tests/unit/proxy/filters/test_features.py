@@ -16,7 +16,7 @@ from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from raftstate.model.proxy.request_tests import Fault, Mirror, RequestTests
 from raftstate.model.rows.intention import ALLOW, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.telemetry.otlp import Collector
 from tests.support.trust.jwt import ASKED, ISSUER, SIGNER, provider
 from tests.unit.proxy.filters.stage import EGRESS, INGRESS, Stage, every_role_and_version, stage
@@ -59,7 +59,7 @@ async def test_a_revoked_permission_aborts_the_request_in_flight(case) -> None:
     async with stage(case) as s:
         s.server.open.clear()
         pending = asyncio.create_task(s.request("/a/held"))
-        await until(lambda: len(s.server.seen) == 1)
+        await eventually(lambda: len(s.server.seen) == 1)
         await s.intentions(only(s, "/a/other"))
         assert (await pending).status == 403
 
@@ -105,7 +105,7 @@ async def test_mirroring(case, faults) -> None:
         await s.policy(tests=request_tests(mirrors=(Mirror("next", 100),), faults=faults))
         for _ in range(2):
             assert (await s.request("/a?x=1", b"hello", x_key="5")).status == 200
-        await until(
+        await eventually(
             lambda: [(one.same_status, one.other_status) for one in s.subject.sidecar.report().mirrored] == [(1, 1)]
         )
         seen = target.seen[0]
@@ -164,7 +164,7 @@ async def test_max_connections(case) -> None:
         pending = [asyncio.create_task(s.request()) for _ in range(capacity + 2)]
         (upstream,) = s.caller.sidecar.upstreams.by_name.values()
         limits = upstream.router.limits_of(RouteSettings("api"))
-        await until(lambda: limits.pending == 2 and len(s.server.seen) == 1 + capacity)
+        await eventually(lambda: limits.pending == 2 and len(s.server.seen) == 1 + capacity)
         s.server.open.set()
         assert {one.status for one in await asyncio.gather(*pending)} == {200}
         assert (limits.in_flight, limits.pending, limits.slots_in_use) == (0, 0, 0)
@@ -193,7 +193,7 @@ async def test_a_trace_is_continued(case, monkeypatch: pytest.MonkeyPatch) -> No
     try:
         async with stage(case, otlp_endpoint=await collector.start()) as s:
             await s.request(traceparent=f"00-{trace_id}-00f067aa0ba902b7-01")
-            await until(lambda: len(collector.spans) == 1)
+            await eventually(lambda: len(collector.spans) == 1)
     finally:
         await collector.stop()
     (span,) = collector.spans

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.support.sidecars.agentless import hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import hang_up
 from tests.unit.proxy.filters.stage import INGRESS, RESET, stage
 
 either_client = pytest.mark.parametrize("case", [(INGRESS, "http", "http2"), (INGRESS, "http2", "http2")])
@@ -27,7 +28,7 @@ async def test_requests_share_the_one_connection_that_max_connections_allows(cas
         await s.route(config={"limits": {"max_connections": 1}})
         s.server.open.clear()
         requests = asyncio.gather(*(s.request() for _ in range(3)))
-        await until(lambda: len(s.server.seen) == 3)
+        await eventually(lambda: len(s.server.seen) == 3)
         s.server.open.set()
         assert [one.status for one in await requests] == [200] * 3
 

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sidecars.agentless import hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import hang_up
 from tests.unit.proxy.filters.stage import INGRESS, SIDECAR, Stage, every_role_and_version, stage
 
 ONE_PENDING = {"limits": {"max_pending_requests": 1}, "connect_timeout_ms": 60_000}
@@ -42,9 +43,9 @@ async def test_a_request_whose_client_is_gone_leaves_nothing_waiting(case, silen
         await route_to(s, silent_port, ONE_PENDING)
         (upstream,) = s.caller.sidecar.upstreams.by_name.values()
         request = asyncio.create_task(s.request())
-        await until(lambda: upstream._http is not None and len(upstream._http.tasks) == 1)
+        await eventually(lambda: upstream._http is not None and len(upstream._http.tasks) == 1)
         request.cancel()
-        await until(lambda: len(upstream._http.tasks) == 0)
+        await eventually(lambda: len(upstream._http.tasks) == 0)
         await route_to(s, silent_port, {**ONE_PENDING, "request_timeout_ms": 20})
         assert (await s.request()).status == 504
 
@@ -56,12 +57,12 @@ async def test_a_half_closed_client_waits_until_another_needs_its_slot(role, dis
         await s.route(config={"limits": {"max_connections": 1, "max_pending_requests": 1}})
         s.server.open.clear()
         requests = [asyncio.create_task(s.request())]
-        await until(lambda: len(s.server.seen) == 1)
+        await eventually(lambda: len(s.server.seen) == 1)
         (upstream,) = s.caller.sidecar.upstreams.by_name.values()
         reader, writer = await asyncio.open_connection("127.0.0.1", s.port)
         writer.write(b"GET /a HTTP/1.1\r\nHost: api\r\n\r\n")
         writer.write_eof()
-        await until(lambda: any(one.abandoned(math.inf) for one in upstream._http.connections))
+        await eventually(lambda: any(one.abandoned(math.inf) for one in upstream._http.connections))
         if displaced:
             requests.append(asyncio.create_task(s.request()))
         else:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.trust.jwt import provider
 from tests.unit.proxy.filters.stage import CASES, INGRESS, JWT, rule, stage
 
@@ -140,7 +140,7 @@ async def test_mirrors_copy_their_share(case) -> None:
         )
         target = await s.mirror_target()
         assert [(await s.request(path, b"hello")).status for path in ("/none", "/all")] == [200, 200]
-        await until(lambda: bool(target.seen))
+        await eventually(lambda: bool(target.seen))
         assert [(one.path, one.body) for one in target.seen] == [("/all", b"hello")]
 
 
@@ -150,7 +150,7 @@ async def test_each_attempt_has_a_timeout(case) -> None:
         await s.rules(rule(TimeoutFilter=timeouts), rule("/b", TimeoutFilter=timeouts, RetryFilter={"NumRetries": 1}))
         s.server.open.clear()
         assert [(await s.request(path)).status for path in ("/a", "/b")] == [504, 504]
-        await until(lambda: [one.path for one in s.server.seen] == ["/a", "/b", "/b"])
+        await eventually(lambda: [one.path for one in s.server.seen] == ["/a", "/b", "/b"])
 
 
 async def test_retries_back_off_within_the_request_timeout(case) -> None:

@@ -11,7 +11,8 @@ import pytest
 from raftstate.model.proxy.expose import Expose, ExposedPath
 from tests.support.http.raw import RawAnswer, RawClient
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh
 
 HEAD = b"Host: x\r\nX-Forwarded-Client-Cert: URI=spiffe://forged\r\n\r\n"
 
@@ -84,7 +85,7 @@ async def test_a_port_in_use_is_reported_and_bound_once_it_is_free(caplog: pytes
         app, holder = await mesh.app(http), await mesh.app()
         member = await mesh.member("backend", "backend-1", port=app.port)
         await expose(member, ExposedPath("/health", holder.port, app.port))
-        await until(lambda: "the exposed path /health is not served: cannot listen" in caplog.text)
+        await eventually(lambda: "the exposed path /health is not served: cannot listen" in caplog.text)
         await holder.stop()
         member.sidecar.roles.sidecar._exposed.retry()
         assert [one.status for one in await ask(holder.port, b"/health")] == [200]

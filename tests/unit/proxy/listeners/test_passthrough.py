@@ -8,7 +8,7 @@ import time
 from proxy.listeners.passthrough import Passthrough
 from proxy.net.poller import Poller
 from proxy.telemetry.egress import EgressTelemetry
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 
 
 async def test_a_destination_is_reported_until_it_accepts_a_connection() -> None:
@@ -22,7 +22,7 @@ async def test_a_destination_is_reported_until_it_accepts_a_connection() -> None
         relay = Passthrough(live, telemetry, "db.example", 5432)
         relay.start(poller, accepted.detach(), ("", 0), [(socket.AF_INET, server.getsockname())])
         with app:
-            await until(lambda: reported() == expected)
+            await eventually(lambda: reported() == expected)
             relay.terminate()
 
     with socket.socket() as server:

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from proxy.listeners import ingress_upstream
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.gateways.ingress import PARENTS, listener_upstream
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.agentless import hang_up, until
+from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.agentless import hang_up
 from tests.unit.proxy.filters.stage import INGRESS, SIDECAR, Stage, stage
 
 GOAWAY = 7
@@ -115,7 +115,7 @@ async def test_no_request_fails_and_intentions_still_apply(role: str, version: s
 @pytest.mark.parametrize("version", ["http", "http2"])
 async def test_a_connection_that_has_sent_nothing_yet_is_drained(role: str, version: str) -> None:
     async with stage((role, version, version)) as s, connected(s) as client:
-        await until(lambda: s.caller.sidecar.upstreams.live_calls() == 1)
+        await eventually(lambda: s.caller.sidecar.upstreams.live_calls() == 1)
         await declare(s, "tcp")
         assert (await client.get(), client.is_drained) == (200, True)
 
@@ -126,7 +126,7 @@ async def test_a_request_in_flight_finishes(role: str, version: str) -> None:
     async with stage((role, version, version)) as s, connected(s) as client:
         s.server.open.clear()
         response = asyncio.create_task(client.get())
-        await until(lambda: bool(s.server.seen))
+        await eventually(lambda: bool(s.server.seen))
         await declare(s, "tcp")
         s.server.open.set()
         assert (await response, client.is_drained) == (200, True)
@@ -148,4 +148,4 @@ async def test_tcp_connections_do_not_bypass_the_routes_of_a_listener_that_becam
         async with connected(s) as client:
             assert await client.get() == 200
             await declare(s, "http")
-            await until(lambda: s.caller.sidecar.upstreams.live_calls() == 0)
+            await eventually(lambda: s.caller.sidecar.upstreams.live_calls() == 0)

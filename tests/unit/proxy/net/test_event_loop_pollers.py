@@ -16,7 +16,7 @@ import pytest
 from proxy.net.event_loop import SidecarLoop
 from proxy.net.poller import READ, Poller
 from proxy.net.protocol import TransportProtocol
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.unit.proxy.net.support_event_loop import (
     GIVEN_UP_S,
     PROMPT_S,
@@ -94,7 +94,7 @@ async def test_a_failing_handler_does_not_affect_others(pair: Pair) -> None:
         raise ValueError("a bug")
 
     from_within(pair, fail)
-    await until(lambda: bool(pair.failures))
+    await eventually(lambda: bool(pair.failures))
     from_within(pair, told.set)
     await told.wait()
     assert [str(error) for error in pair.failures] == ["a bug"]

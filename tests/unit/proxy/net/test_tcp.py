@@ -18,8 +18,7 @@ from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import TcpTransport, numeric_address, resolve
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually, promptly
 from tests.support.timing.both_loops import all_loops
 
 
@@ -82,7 +81,7 @@ async def accepted() -> AsyncIterator[tuple[Recorder, socket.socket]]:
     try:
         with socket.create_connection(listener.getsockname()) as far:
             far.setblocking(False)
-            await until(lambda: bool(taken))
+            await eventually(lambda: bool(taken))
             yield taken[0], far
             assert taken[0].transport is not None
             taken[0].transport.abort()
@@ -115,7 +114,7 @@ async def test_data_sent_before_eof_is_read_completely_despite_pauses() -> None:
             sent = rng.randbytes(rng.choice([1, 1000, 16 * 1024, 64 * 1024, 300_000]))
             await asyncio.get_running_loop().sock_sendall(far, sent)
             far.shutdown(socket.SHUT_WR)
-            await until(partial(recorder.told.__contains__, "eof"))
+            await eventually(partial(recorder.told.__contains__, "eof"))
             assert recorder.data == sent, seed
 
 
@@ -128,7 +127,7 @@ async def test_urgent_data_does_not_block_reading() -> None:
             far.send(b"!", socket.MSG_OOB)
             far.send(b"after ")
         far.shutdown(socket.SHUT_WR)
-        await until(lambda: "eof" in recorder.told)
+        await eventually(lambda: "eof" in recorder.told)
         # Of several urgent bytes the last is, the others have become bytes like any other.
         assert recorder.data == b"before !after " * 4 + b"before after "
 
@@ -159,7 +158,7 @@ async def test_close_sends_what_was_written_and_abort_does_not() -> None:
         recorder.transport.close()
         recorder.transport.write(b"too late")
         assert len(await read_all(far)) == len(block)
-        await until(lambda: recorder.told[-1] == "lost")
+        await eventually(lambda: recorder.told[-1] == "lost")
     async with accepted() as (recorder, far):
         assert recorder.transport is not None
         recorder.transport.write(block)
@@ -167,17 +166,17 @@ async def test_close_sends_what_was_written_and_abort_does_not() -> None:
         assert "lost" not in recorder.told, "told from within the call"
         with pytest.raises(ConnectionResetError):
             await read_all(far)
-        await until(lambda: recorder.told[-1] == "lost")
+        await eventually(lambda: recorder.told[-1] == "lost")
 
 
 @all_loops
 async def test_a_reset_is_reported_even_after_eof() -> None:
     async with accepted() as (recorder, far):
         far.shutdown(socket.SHUT_WR)
-        await until(lambda: "eof" in recorder.told)
+        await eventually(lambda: "eof" in recorder.told)
         far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         far.close()
-        await until(lambda: "lost" in recorder.told)
+        await eventually(lambda: "lost" in recorder.told)
         assert isinstance(recorder.lost, ConnectionError)
 
 
@@ -189,7 +188,7 @@ async def test_data_sent_before_the_peer_closed_is_read_even_if_a_write_fails(en
     async with accepted() as (recorder, far):
         assert recorder.transport is not None
         recorder.transport.write(b"unread")
-        await until(lambda: far.recv(1, socket.MSG_PEEK) == b"u")
+        await eventually(lambda: far.recv(1, socket.MSG_PEEK) == b"u")
         recorder.transport.pause_reading()
         far.setblocking(True)
         far.sendall(answer)
@@ -203,7 +202,7 @@ async def test_data_sent_before_the_peer_closed_is_read_even_if_a_write_fails(en
             await asyncio.sleep(0)
         assert "lost" not in recorder.told, "nobody reads: there is more to come"
         recorder.transport.resume_reading()
-        await until(lambda: "lost" in recorder.told)
+        await eventually(lambda: "lost" in recorder.told)
         assert recorder.data == answer
         assert recorder.told == ["made", *(["eof"] if ended_first else []), "lost"]
         assert isinstance(recorder.lost, ConnectionError)
@@ -219,10 +218,10 @@ async def test_a_paused_writer_resumes_when_writing_becomes_impossible() -> None
         while "pause" not in recorder.told:
             recorder.transport.write(bytes(1 << 20))
         far.close()
-        await until(lambda: "resume" in recorder.told)
+        await eventually(lambda: "resume" in recorder.told)
         assert "lost" not in recorder.told
         recorder.transport.resume_reading()
-        await until(lambda: "lost" in recorder.told)
+        await eventually(lambda: "lost" in recorder.told)
         assert recorder.data == b"answer"
 
 
@@ -242,7 +241,7 @@ async def test_a_reset_follows_written_data_unless_the_peer_does_not_read_it() -
         recorder.transport.write(sent)
         recorder.transport.reset()
         async with promptly():
-            await until(lambda: "lost" in recorder.told)
+            await eventually(lambda: "lost" in recorder.told)
 
 
 @all_loops
@@ -260,10 +259,10 @@ async def test_data_written_while_connecting_arrives_once_connected() -> None:
         with near:
             assert await asyncio.get_running_loop().sock_recv(near, 100) == b"before "
             assert await asyncio.get_running_loop().sock_recv(near, 100) == b""
-        await until(lambda: "eof" in recorder.told)
+        await eventually(lambda: "eof" in recorder.told)
         assert recorder.told[0] == "made"
         transport.abort()
-        await until(lambda: recorder.told[-1] == "lost")
+        await eventually(lambda: recorder.told[-1] == "lost")
     poller.close()
 
 
@@ -282,16 +281,16 @@ async def test_addresses_are_tried_in_order_and_the_last_failure_is_reported() -
         with near:
             assert await asyncio.get_running_loop().sock_recv(near, 100) == b"once"
         transport.abort()
-        await until(lambda: recorder.told[-1] == "lost")
+        await eventually(lambda: recorder.told[-1] == "lost")
         recorder, transport = dialer(poller)
         transport.connect((bad, bad))
         transport.write(b"never")
-        await until(lambda: recorder.told == ["failed"])
+        await eventually(lambda: recorder.told == ["failed"])
         assert isinstance(recorder.lost, ConnectionRefusedError)
         recorder, transport = dialer(poller)
         transport.connect((bad,))
         transport.abort()
-        await until(lambda: bool(recorder.told))
+        await eventually(lambda: bool(recorder.told))
         assert recorder.told == ["lost"]
     poller.close()
 
@@ -303,9 +302,9 @@ async def test_aborting_a_connection_ends_its_attempts() -> None:
         recorder, transport = dialer(poller)
         before = asyncio.all_tasks()
         transport.connect([(socket.AF_INET, full.getsockname())] * 2)
-        await until(lambda: len(asyncio.all_tasks() - before) == 3)
+        await eventually(lambda: len(asyncio.all_tasks() - before) == 3)
         transport.abort()
-        await until(lambda: recorder.told == ["lost"] and asyncio.all_tasks() == before)
+        await eventually(lambda: recorder.told == ["lost"] and asyncio.all_tasks() == before)
     poller.close()
 
 
@@ -337,8 +336,8 @@ async def test_a_bug_in_one_connection_closes_only_that_connection() -> None:
         recorder.data_received = fail  # type: ignore[method-assign]
         far.send(b"x")
         other_far.send(b"y")
-        await until(lambda: "lost" in recorder.told)
-        await until(lambda: other.data == b"y")
+        await eventually(lambda: "lost" in recorder.told)
+        await eventually(lambda: other.data == b"y")
         assert str(reports[0]["exception"]) == "planted"
         assert "lost" not in other.told
 
@@ -367,7 +366,7 @@ async def test_a_listener_that_cannot_be_polled_is_retried_later() -> None:
     acceptor = Acceptor(full, listener, lambda fd, address: taken.append(fd))  # type: ignore[arg-type]
     acceptor.start()
     with socket.create_connection(listener.getsockname()):
-        await until(lambda: bool(taken))
+        await eventually(lambda: bool(taken))
     assert full.left == 0
     for fd in taken:
         os.close(fd)
@@ -404,7 +403,7 @@ async def test_a_listener_out_of_descriptors_has_one_pending_retry_and_none_whil
             for _ in range(20):
                 acceptor.start()
         assert len([one for one in timers if not one.cancelled()]) == 1
-        await until(lambda: tried > 20)
+        await eventually(lambda: tried > 20)
         acceptor.stop()
         before = tried
         done = asyncio.Event()
@@ -421,7 +420,7 @@ async def test_closing_the_poller_closes_a_connection_that_waits_for_its_peer() 
     recorder, transport = dialer(poller)
     with socket.create_server(("127.0.0.1", 0)) as silent_peer:
         transport.connect(((socket.AF_INET, silent_peer.getsockname()),))
-        await until(lambda: "made" in recorder.told)
+        await eventually(lambda: "made" in recorder.told)
         transport.write_eof()
         poller.close()
         assert recorder.told == ["made", "lost"]

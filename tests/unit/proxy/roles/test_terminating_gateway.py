@@ -22,7 +22,8 @@ from raftstate.model.proxy.sidecar import Endpoint
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.egress import egress, outside, server_tls, serving_tls, trusting
 from tests.support.gateways.ingress import Mirror, stored
-from tests.support.sidecars.agentless import Mesh, allow, naming, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, allow, naming
 
 
 async def test_an_egress_call_uses_tls_and_needs_an_intention_for_the_external_service(tmp_path: Path) -> None:
@@ -184,12 +185,12 @@ async def test_a_gateway_reports_external_certificates(tmp_path: Path) -> None:
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         sidecar = way.gateway.sidecar
         await way.lead(outside("db", port, tls=tls))
-        await until(lambda: sidecar.report().external[0].names != ())  # nobody has called yet
+        await eventually(lambda: sidecar.report().external[0].names != ())  # nobody has called yet
         (state,) = sidecar.report().external
         assert (state.endpoints, state.tls, state.error) == ((f"127.0.0.1:{port}",), True, "")
         assert state.names == ("127.0.0.1", "db.example")
         await way.lead(outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")))
-        await until(lambda: "is not for x.example" in sidecar.report().external[0].error)
+        await eventually(lambda: "is not for x.example" in sidecar.report().external[0].error)
 
 
 async def test_requests_carry_the_external_hostname_and_no_mesh_identity() -> None:
@@ -232,7 +233,7 @@ async def test_an_older_name_is_no_service() -> None:
         await way.gateway.push(external=())
         await way.caller.route("backend", way.endpoint("db"))
         assert await way.caller.ask() == b""
-        await until(lambda: way.gateway.sidecar.live_calls() == 0)
+        await eventually(lambda: way.gateway.sidecar.live_calls() == 0)
 
 
 async def test_an_unresolvable_external_host_is_reported() -> None:
@@ -284,7 +285,7 @@ async def test_a_changed_ca_file_is_read_again(tmp_path: Path) -> None:
         await way.lead(outside("db", port, tls=tls))
         assert await way.caller.ask() == b""
         (tmp_path / "ca.pem").write_text(certificate.certificate)
-        await until(lambda: not way.gateway.sidecar.report().external[0].error)
+        await eventually(lambda: not way.gateway.sidecar.report().external[0].error)
         assert await way.caller.ask() == b"hi\n"
 
 

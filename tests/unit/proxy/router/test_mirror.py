@@ -14,7 +14,8 @@ from proxy.router.mirror import Mirrors
 from raftstate.model.proxy.request_tests import Mirror, MirrorCounts, RequestTests, merged_mirror_counts
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.http.filter import App, Seen, simple
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 
 async def serve(mesh: Mesh, app: App) -> int:
@@ -59,7 +60,7 @@ async def test_a_mirrored_request_reaches_the_other_service_and_its_response_is_
 
         await ask(b"hello")
         answered.set()
-        await until(lambda: api.sidecar.report().mirrored[0].other_status == 1)
+        await eventually(lambda: api.sidecar.report().mirrored[0].other_status == 1)
         (seen,) = new.seen
         assert (seen.method, seen.target, seen.body, seen.header("x-key")) == ("POST", "/a?b=1", b"hello", ["5"])
         assert seen.header("x-lictor-copy-of") == ["api"]
@@ -70,12 +71,14 @@ async def test_a_mirrored_request_reaches_the_other_service_and_its_response_is_
         assert api.sidecar.report().mirrored[0].skipped == 1
         new.answer = simple()
         await ask(b"")
-        await until(lambda: api.sidecar.report().mirrored[0].same_status == 1)
+        await eventually(lambda: api.sidecar.report().mirrored[0].same_status == 1)
         await ask(b"", b"X-Lictor-Copy-Of: web")  # or copies could go round for ever
         assert len(new.seen) == 2
         await following.stop()
         await ask(b"")
-        await until(lambda: sum(one.no_response + one.other_status for one in api.sidecar.report().mirrored) == 2)
+        await eventually(
+            lambda: sum(one.no_response + one.other_status for one in api.sidecar.report().mirrored) == 2
+        )
         await api.push(tests=())
         await ask(b"")
         assert api.sidecar.report().mirrored == ()

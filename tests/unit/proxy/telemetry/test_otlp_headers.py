@@ -11,7 +11,7 @@ from proxy.net.tasks import Tasks
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.otlp_headers import CHARS_MAX, endpoint_of, headers_of, read_headers, resource_of
 from proxy.telemetry.span_export import SpanExporter
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.telemetry.otlp import Collector
 from tests.support.telemetry.spans import recorded
 
@@ -95,7 +95,7 @@ async def test_headers_are_sent_only_to_the_collector(
     exporter = SpanExporter(await collector.start(), dict, tasks, headers=headers)
     collector.answers = [(401, {}, b"")]
     exporter.record(recorded())
-    await until(lambda: bool(collector.headers))
+    await eventually(lambda: bool(collector.headers))
     await exporter.close()
     await tasks.close()
     await collector.stop()

@@ -20,7 +20,7 @@ from proxy.telemetry.span_export import (
     read_rejected,
     read_retry_after,
 )
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.telemetry.otlp import Collector
 from tests.support.telemetry.spans import ENTRY, recorded
 
@@ -51,7 +51,7 @@ async def test_spans_are_sent_in_batches_and_full_batches_immediately(monkeypatc
     async with exporting(collector) as exporter:
         for _ in range(25):
             exporter.record(recorded())
-        await until(lambda: len(collector.spans) == 20)
+        await eventually(lambda: len(collector.spans) == 20)
         await exporter.close(5.0)
         assert collector.batches == [10, 10, 5]
         assert (exporter.exported, exporter.dropped) == (25, 0)
@@ -63,7 +63,7 @@ async def test_spans_that_arrive_just_after_a_batch_are_sent() -> None:
     async with exporting(collector) as exporter:
         for number in range(1, 31):
             exporter.record(recorded())
-            await until(lambda number=number: exporter.exported == number)  # type: ignore[misc]
+            await eventually(lambda number=number: exporter.exported == number)  # type: ignore[misc]
         assert len(collector.connections) == 1, "the connection is kept"
 
 
@@ -74,7 +74,7 @@ async def test_only_recorded_spans_are_sent() -> None:
         exporter.record(recorded(flags=0))
         exporter.record(recorded(flags=2))
         exporter.record(recorded())
-        await until(lambda: bool(exporter.exported))
+        await eventually(lambda: bool(exporter.exported))
         assert (exporter.exported, exporter.dropped, len(collector.spans)) == (1, 0, 1)
 
 
@@ -85,7 +85,7 @@ async def test_overflow_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) 
         for _ in range(25):
             exporter.record(recorded())
         assert exporter.dropped_by == {FULL: 15}
-        await until(lambda: exporter.exported == 10)
+        await eventually(lambda: exporter.exported == 10)
         monkeypatch.setattr(span_export, "SPANS_MAX_BYTES", 3000)
         for _ in range(25):
             exporter.record(recorded())
@@ -99,7 +99,7 @@ async def test_a_busy_collector_gets_the_same_spans_again(status: int) -> None:
     async with exporting(collector) as exporter:
         for _ in range(5):
             exporter.record(recorded())
-        await until(lambda: exporter.exported == 5)
+        await eventually(lambda: exporter.exported == 5)
         assert collector.batches == [5, 5, 5, 5]
         first, second, third, fourth = collector.asked
         assert second - first > 0.009, "half of the back-off at least"
@@ -113,7 +113,7 @@ async def test_an_unreachable_collector_is_retried() -> None:
     await collector.stop()
     exporter = SpanExporter(endpoint, dict, tasks)
     exporter.record(recorded())
-    await until(lambda: exporter._failures >= 3)
+    await eventually(lambda: exporter._failures >= 3)
     assert (exporter.exported, exporter.dropped) == (0, 0)
     await exporter.close(0.5)
     assert exporter.dropped_by == {STOPPING: 1}
@@ -125,11 +125,11 @@ async def test_spans_that_cannot_be_delivered_for_long_are_dropped(monkeypatch: 
     collector = Collector(status=503)
     async with exporting(collector) as exporter:
         exporter.record(recorded())
-        await until(lambda: exporter.dropped == 1)
+        await eventually(lambda: exporter.dropped == 1)
         assert exporter.dropped_by == {UNREACHABLE: 1}
         collector.status = 200
         exporter.record(recorded())
-        await until(lambda: exporter.exported == 1)
+        await eventually(lambda: exporter.exported == 1)
 
 
 @pytest.mark.parametrize("status", [301, 307, 400, 401, 404, 413, 500, 501])
@@ -138,10 +138,10 @@ async def test_rejected_spans_are_not_retried(status: int) -> None:
     collector.answers = [(status, {"Location": "/v1/traces"}, b"")]
     async with exporting(collector) as exporter:
         exporter.record(recorded())
-        await until(lambda: exporter.dropped == 1)
+        await eventually(lambda: exporter.dropped == 1)
         assert exporter.dropped_by == {REFUSED: 1}
         exporter.record(recorded())
-        await until(lambda: exporter.exported == 1)
+        await eventually(lambda: exporter.exported == 1)
         assert collector.batches == [1, 1]
 
 
@@ -150,7 +150,7 @@ async def test_a_collectors_retry_after_is_honoured() -> None:
     collector.answers = [(503, {"Retry-After": "1"}, b"")]
     async with exporting(collector) as exporter:
         exporter.record(recorded())
-        await until(lambda: exporter.exported == 1)
+        await eventually(lambda: exporter.exported == 1)
         first, second = collector.asked
         assert 0.99 < second - first < 5.0
 
@@ -160,7 +160,7 @@ async def test_retry_after_is_honoured_at_shutdown_too() -> None:
     collector.answers = [(429, {"Retry-After": "30"}, b"")]
     async with exporting(collector) as exporter:
         exporter.record(recorded())
-        await until(lambda: exporter._has_retry_after)
+        await eventually(lambda: exporter._has_retry_after)
         began = asyncio.get_running_loop().time()
         await exporter.close(5.0)
         assert asyncio.get_running_loop().time() - began < 2.0, "there is nothing to wait for"
@@ -175,7 +175,7 @@ async def test_partially_rejected_batches_are_counted() -> None:
     async with exporting(collector) as exporter:
         for _ in range(5):
             exporter.record(recorded())
-        await until(lambda: exporter.exported == 3)
+        await eventually(lambda: exporter.exported == 3)
         assert exporter.dropped_by == {REFUSED: 2}
 
 
@@ -209,7 +209,7 @@ async def test_an_endless_response_is_not_read_in_full(monkeypatch: pytest.Monke
     collector.answers = [(200, {}, b" " * 10_000_000)]
     async with exporting(collector) as exporter:
         exporter.record(recorded())
-        await until(lambda: exporter.exported == 1)
+        await eventually(lambda: exporter.exported == 1)
 
 
 @pytest.mark.parametrize(

@@ -25,8 +25,7 @@ from raftstate.raft.election import CANDIDATE
 from raftstate.replica.replica import Replica
 from raftstate.replica.watch import Watches
 from raftstate.storage.disk_aio import DiskAio, SyncDone
-from tests.support.api.rpc import eventually
-from tests.support.promises import PATIENCE_S, Since
+from tests.support.promises import PATIENCE_S, Since, eventually
 from tests.support.raft.cluster import FAST, ReplicaCluster
 from tests.support.raft.machine import RegisterMachine, command
 

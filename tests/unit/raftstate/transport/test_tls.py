@@ -18,6 +18,7 @@ from raftstate.raft.messages import BadMessage
 from raftstate.transport import peers
 from raftstate.transport.link import Receiver
 from raftstate.transport.slow_receiver import LinkSpeed
+from tests.support.promises import eventually
 from tests.support.raft.tls import TestCA, TlsNode
 
 Make = Callable[..., Any]
@@ -162,7 +163,7 @@ async def test_an_incoming_dial_cuts_the_backoff_short(make: Make, monkeypatch: 
     b_address = b.address
     a.transport.set_peers({"b": f"127.0.0.1:{port}"})
     dialer = a.transport._dialers["b"]
-    await eventually(lambda: bool(dialer._redial._waiters))
+    await eventually(lambda: bool(dialer._redial._waiters), 10)
     dialer.address = b_address
     b.transport.set_peers({"a": a.address})
     await a.until(lambda: a.transport.connected == {"b"})
@@ -250,7 +251,7 @@ async def test_fault_filter_drops_both_ways_and_keeps_the_link(make: Make) -> No
     a.transport.fault_filter = drop
     a.transport.send("b", b"lost")
     b.transport.send("a", b"lost too")
-    await eventually(lambda: ("b", "in") in asked)
+    await eventually(lambda: ("b", "in") in asked, 10)
     a.transport.fault_filter = None
     a.transport.send("b", b"through")
     await b.until(lambda: bool(b.heard))
@@ -271,13 +272,6 @@ async def test_a_peer_with_an_invalid_address_does_not_affect_others(
     assert f"no link to server c: server address {address!r} is not host:port" in caplog.text
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait for something that announces itself nowhere."""
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
-
-
 async def refused_thrice(node: TlsNode) -> None:
     """Wait until the dialer of `b` has failed three times over."""
     failures: list[int] = []
@@ -288,7 +282,7 @@ async def refused_thrice(node: TlsNode) -> None:
         return real(count)
 
     node.transport.backoff.delay_s = counted  # type: ignore[assignment,method-assign]
-    await eventually(lambda: bool(failures) and failures[-1] >= 3)
+    await eventually(lambda: bool(failures) and failures[-1] >= 3, 10)
 
 
 def complaints(caplog: pytest.LogCaptureFixture) -> list[str]:

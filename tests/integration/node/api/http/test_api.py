@@ -17,8 +17,9 @@ import pytest
 from node.api.http.requests.context import HttpOptions
 from node.backend.interface import Contact
 from node.errors import Busy, NoLeader, UnknownOutcome
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.api.local_backend import LocalBackend
+from tests.support.promises import eventually
 from tests.unit.node.api.http.support_api import text
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 80, "Tags": ["a", "b"], "Meta": {"v": "1"}, "Check": {"TTL": "30s"}}

@@ -13,7 +13,7 @@ from node.config.auto_join.errors import AutoJoinError
 from node.config.auto_join.lookup import look_up
 from node.config.auto_join.sources import describe, is_source, parse_source
 from node.config.auto_join.syntax import parse_pairs
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.system.managed import runs
 
 

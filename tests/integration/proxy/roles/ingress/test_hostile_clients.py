@@ -32,7 +32,8 @@ from tests.support.http.http2_cases import (
     string,
     window,
 )
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 BIG = bytes(48 * 1024 * 1024)
 """More than sockets hold."""
@@ -84,7 +85,7 @@ async def test_slow_heads_idle_connections_and_huge_heads_are_closed(edge: Gatew
         began = time.monotonic()
         await answer(edge, silent)
         assert time.monotonic() - began < 14, silent
-    await until(lambda: not edge.member.sidecar.upstreams.live_calls())
+    await eventually(lambda: not edge.member.sidecar.upstreams.live_calls())
 
 
 @pytest.mark.parametrize(
@@ -124,10 +125,10 @@ async def test_one_address_cannot_take_all_connections_or_requests(
     (side,) = edge.member.sidecar.roles.ingress.listeners.values()
     side._connections.total = 16
     pairs = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(14)]
-    await until(lambda: edge.member.sidecar.upstreams.live_calls() <= 9)
+    await eventually(lambda: edge.member.sidecar.upstreams.live_calls() <= 9)
     for _, writer in pairs:
         writer.close()
-    await until(lambda: not edge.member.sidecar.upstreams.live_calls())
+    await eventually(lambda: not edge.member.sidecar.upstreams.live_calls())
     edge.member.sidecar.upstreams.by_name["web"]._settings.client_requests.total = 0
     for version in ("--http1.1", "--http2-prior-knowledge"):
         assert (await edge.curl("/", version))[0] == 429
@@ -166,7 +167,7 @@ async def test_an_unread_response_times_out(edge: Gateway, version: str, monkeyp
     monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(BIG_ASKED[version])
-    await until(lambda: refusals(edge, "slow-client") == 1)
+    await eventually(lambda: refusals(edge, "slow-client") == 1)
     assert await ended(reader) < len(BIG)
     writer.close()
 
@@ -224,13 +225,13 @@ async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_
             one.codec is not None and one.codec.waiting_for_client(time.monotonic()) for one in service.connections
         )
 
-    await until(all_wait)  # no more is buffered
+    await eventually(all_wait)  # no more is buffered
 
     def cut() -> bool:
         ProcessMemory(max(memory.used * 2, 2) - 1).share([memory])  # a little more than half of it is in use
         return refusals(edge, "client-holds-memory") > 0
 
-    await until(cut)
+    await eventually(cut)
     ProcessMemory().share([memory])
     for _, writer in pairs:
         writer.close()

@@ -17,8 +17,8 @@ from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, 
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
 from tests.support.gateways.requests import client, serial, shown
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Member, Mesh
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ async def test_tls_termination_for_a_tcp_service() -> None:
                 with pytest.raises(ConnectionResetError):  # a deleted intention ends live calls
                     await reader.read()
             writer.close()
-            await until(lambda: not edge.member.sidecar.upstreams.live_calls())
+            await eventually(lambda: not edge.member.sidecar.upstreams.live_calls())
 
 
 def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:

@@ -12,7 +12,8 @@ from raftstate.entries.flat_plan import flat_plan
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, certificate_for, gateway, listener_plan
 from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 V1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n"
 V2 = b"\r\n\r\n\0\r\nQUIT\n" + bytes.fromhex("2111000c c0000207 c0000201 1267 01bb")
@@ -81,7 +82,7 @@ async def test_the_app_gets_the_clients_address_before_the_client_has_sent_anyth
             assert await reader.readexactly(len(expected)) == expected
             writer.write(b"hello\n")
             assert await reader.readline() == b"hello\n"
-        await until(lambda: not edge.member.sidecar.upstreams.live_calls())
+        await eventually(lambda: not edge.member.sidecar.upstreams.live_calls())
 
 
 @pytest.mark.parametrize(

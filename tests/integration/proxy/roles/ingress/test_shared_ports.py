@@ -15,7 +15,8 @@ from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, certificate_for, gateway, stored
 from tests.support.gateways.requests import client, serial, shown
 from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
-from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Member, Mesh
 
 HOSTNAMES = {"any": "", "wide": "*.example", "narrow": "*.shop.example", "exact": "www.shop.example"}
 LISTENERS = [{"Name": name, "Hostname": hostname} for name, hostname in HOSTNAMES.items()]
@@ -177,6 +178,6 @@ async def test_a_client_without_a_complete_client_hello_is_closed(
         await edge.serve_listeners([listener], tcp_route("raw", "site"), services)
         async with connected(edge.port) as (reader, writer):
             writer.write(sent)
-            await until(lambda: reader.at_eof() or reader.exception() is not None)
+            await eventually(lambda: reader.at_eof() or reader.exception() is not None)
         assert "lictor_public_handshake_failures_total" in edge.member.sidecar.metrics.render()
         assert not edge.member.sidecar.upstreams.by_name["raw"].router.telemetry.stats.total

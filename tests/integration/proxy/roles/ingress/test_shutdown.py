@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 from tests.support.gateways.ingress import PARENTS, Gateway, certificate_for, gateway, https, to_all
-from tests.support.promises import promptly
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually, promptly
+from tests.support.sidecars.agentless import Mesh
 
 
 class SlowApp:
@@ -45,7 +45,7 @@ async def slow() -> AsyncIterator[tuple[Gateway, SlowApp]]:
 async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]
-    await until(lambda: app.asked == 2)
+    await eventually(lambda: app.asked == 2)
     edge.member.sidecar.start_drain(30)
     async with asyncio.timeout(20):
         while (await edge.curl("/"))[0]:
@@ -58,7 +58,7 @@ async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow:
 async def test_deleting_an_intention_aborts_in_flight_requests_within_a_second(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]
-    await until(lambda: app.asked == 2)
+    await eventually(lambda: app.asked == 2)
     (site,) = (one for one in edge.member.mesh.members if one.service == "site")
     await site.allow()
     async with promptly():

@@ -13,7 +13,8 @@ from raftstate.entries import BadEntry, check_entry
 from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, gateway, to_all
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 VERSIONS = ["--http1.1", "--http2-prior-knowledge"]
 
@@ -67,7 +68,7 @@ async def test_a_load_balancers_client_addresses_are_used_and_logged(version: st
                     heads = json.loads(body)["headers"]
                     assert (code, heads["x-forwarded-for"], heads["x-forwarded-proto"]) == (200, client, scheme)
                 assert (await edge.curl("/elsewhere", version, *claims))[0] == 404
-                await until(lambda: log.exists() and log.read_bytes().count(b"\n") == 3)
+                await eventually(lambda: log.exists() and log.read_bytes().count(b"\n") == 3)
     lines = [json.loads(line) for line in log.read_bytes().splitlines()]
     assert [line["client"] for line in lines] == ["127.0.0.1", "203.0.113.7", "203.0.113.7"]
     assert {line["host"] for line in lines} == {f"shop.example:{edge.port}"}
@@ -88,6 +89,6 @@ async def test_the_log_has_tcp_client_addresses(tmp_path: Path) -> None:
                 route = {"Parents": [{"Kind": "api-gateway", "Name": "edge"}], "Services": [{"Name": "site"}]}
                 await edge.serve({("tcp-route", "site"): route}, {"site": site}, protocol="tcp")
                 assert (await edge.curl("/x"))[0] == 200
-                await until(lambda: log.exists() and log.read_bytes().count(b"\n") == 1)
+                await eventually(lambda: log.exists() and log.read_bytes().count(b"\n") == 1)
     (line,) = map(json.loads, log.read_bytes().splitlines())
     assert (line["protocol"], line["client"], line["instance"]) == ("tcp", "127.0.0.1", "site-1")

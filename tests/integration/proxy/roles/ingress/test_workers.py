@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, certificate_for, gateway, https, to_all
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 
 def call(port: int, context: ssl.SSLContext, session: ssl.SSLSession | None) -> tuple[bytes, bool, ssl.SSLSession]:
@@ -37,7 +38,7 @@ async def test_sessions_are_resumed_at_any_worker() -> None:
                 )
                 group = edge.member.group
                 assert group is not None
-                await until(lambda: group.ready)
+                await eventually(lambda: group.ready)
                 session: ssl.SSLSession | None = None
                 for number in range(24):
                     status, resumed, session = await asyncio.to_thread(call, edge.port, context, session)

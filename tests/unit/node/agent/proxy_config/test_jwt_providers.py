@@ -13,8 +13,9 @@ import pytest
 from node.agent.proxy_config.key_sets import KeySets
 from node.security.login import fetch
 from raftstate.entries.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, open_stream, register
+from tests.support.promises import eventually
 from tests.support.trust.jwt_entries import ENTRY, INTENTIONS, SIDECAR
 from tests.support.trust.provider import Signer, provider
 

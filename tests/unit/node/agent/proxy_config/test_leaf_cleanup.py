@@ -11,8 +11,9 @@ import pytest
 from node.agent.proxy_config import leaf
 from node.errors import Busy
 from raftstate.state import commands
-from tests.support.api.http_api import Node, eventually
+from tests.support.api.http_api import Node
 from tests.support.api.sidecar_cache import Servers, agent, servers
+from tests.support.promises import eventually
 
 __all__ = ["servers"]
 

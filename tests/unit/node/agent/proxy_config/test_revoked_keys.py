@@ -16,7 +16,7 @@ from node.security.login import fetch
 from node.security.login.provider import Provider
 from raftstate.entries.kinds.jwt_provider import KeySource, RemoteKeys
 from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
-from tests.support.api.http_api import eventually
+from tests.support.promises import eventually
 from tests.support.trust.https_server import TLS, answering
 from tests.support.trust.provider import Signer
 

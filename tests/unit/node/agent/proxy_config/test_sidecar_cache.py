@@ -21,9 +21,10 @@ from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS
 from raftstate.model.rows.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.values.listener_name import listener_service
 from raftstate.state import commands
-from tests.support.api.http_api import Node, eventually
+from tests.support.api.http_api import Node
 from tests.support.api.sidecar_cache import STARTING, Servers, agent, opened, section, sections, servers
 from tests.support.gateways.ingress import certificate_for
+from tests.support.promises import eventually
 
 __all__ = ["servers"]  # fixtures
 

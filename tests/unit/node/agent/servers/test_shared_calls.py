@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from node.agent.servers.shared_calls import SharedCalls
-from tests.support.api.http_api import eventually
+from tests.support.promises import eventually
 
 
 class Server:

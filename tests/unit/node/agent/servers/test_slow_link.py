@@ -18,8 +18,8 @@ from node.backend.rpc.methods import Call, Feed, Methods
 from node.config.settings import Liveness
 from node.errors import TimedOut
 from node.security.tls.contexts import ALPN_RPC, client_context
-from tests.support.api.rpc import eventually, rpc_ends
-from tests.support.promises import PATIENCE_S
+from tests.support.api.rpc import rpc_ends
+from tests.support.promises import PATIENCE_S, eventually
 
 LARGE = bytes(4 * 1024 * 1024)
 

@@ -21,7 +21,7 @@ from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
 from tests.support.api.dns import ask, resolving, settle, values
-from tests.support.api.http_api import eventually
+from tests.support.promises import eventually
 
 
 async def test_services_nodes_and_negatives(tmp_path: Path) -> None:

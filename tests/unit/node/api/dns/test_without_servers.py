@@ -17,8 +17,8 @@ from node.config.settings import DnsSettings
 from raftstate.state import commands
 from tests.support.api.acl import token_with
 from tests.support.api.dns import RULES, LostServers, ask
-from tests.support.api.http_api import Node, eventually, serving
-from tests.support.promises import PATIENCE_S
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import PATIENCE_S, eventually
 
 
 class Host:

@@ -18,7 +18,8 @@ from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream, key_of
 from raftstate.model.rows.certificates import Revocation
 from tests.support.envoy.xds import make_snapshot, upstream
-from tests.support.sidecars.agentless import hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import hang_up
 from tests.support.timing.both_loops import both_loops
 from tests.unit.node.api.envoy.support_checks import ENVOY, ONE, TWO, WAY, Asking, Envoy
 
@@ -162,7 +163,7 @@ async def test_a_check_is_held_until_its_instance_is_withdrawn() -> None:
             envoy.ask(("e", "one"))
             assert await envoy.answer() == 200
             envoy.ask(("e", "one"))
-            await until(lambda: bool(checks._held))
+            await eventually(lambda: bool(checks._held))
             checks.withdraw("e", ["two"])
             checks.withdraw("other", ["one"])
             assert checks._held
@@ -178,7 +179,7 @@ async def test_a_check_is_held_until_its_instance_is_withdrawn() -> None:
             assert await envoy.answer() == 200, "after a failure the next one is told at once"
             assert not checks._held
             await hang_up(envoy.writer)
-            await until(lambda: not checks.connections)
+            await eventually(lambda: not checks.connections)
     finally:
         await listener.stop()
 
@@ -197,7 +198,7 @@ async def test_only_the_envoy_can_acknowledge_a_withdrawal() -> None:
             envoy.ask(("e", "one"))
             assert await envoy.answer() == 200
             envoy.ask(("e", "one"))
-            await until(lambda: bool(checks._held))
+            await eventually(lambda: bool(checks._held))
             checks.withdraw("e", ["one"])
             for _ in range(3):
                 other.ask(("e", "one"))
@@ -205,7 +206,7 @@ async def test_only_the_envoy_can_acknowledge_a_withdrawal() -> None:
             assert checks.acknowledged("e") == set()
             assert await envoy.answer() == 503
             await hang_up(envoy.writer)
-            await until(lambda: checks.acknowledged("e") == {"one"})
+            await eventually(lambda: checks.acknowledged("e") == {"one"})
             checks.forget("e")
             assert not checks._failed_on
             assert not checks._unacknowledged
@@ -243,7 +244,7 @@ async def test_a_request_that_is_not_a_check_is_dropped_without_keeping_state() 
             assert not checks.connections
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"GET / HTT")
-            await until(lambda: bool(checks.connections))
+            await eventually(lambda: bool(checks.connections))
     finally:
         await listener.stop()
         await hang_up(writer)
@@ -264,14 +265,14 @@ async def test_an_incomplete_or_abandoned_check_frees_its_slot(
             good.writer.write(b"GET /e HTTP/1.1\r\nhost: one\r\n\r\n")
             assert await good.answer() == 200
             good.ask(("e", "one"))
-            await until(lambda: bool(checks._held))
+            await eventually(lambda: bool(checks._held))
             silent.ask(("e", "two"))
             assert await silent.answer() == 200
             slow.writer.write(b"GET / HTT")
             for one in (silent, slow):
                 with contextlib.suppress(ConnectionError):
                     assert await one.reader.read() == b""
-            await until(lambda: len(checks.connections) == 1)
+            await eventually(lambda: len(checks.connections) == 1)
             assert checks._held, "what is held is not idle"
             for one in (good, silent, slow):
                 await hang_up(one.writer)

@@ -17,9 +17,8 @@ from node.api.envoy.withdrawn_endpoints import HealthCheckAddress
 from proxy.net.resolver import NameNotFound
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
 from raftstate.model.rows.mesh_gateway import GatewayPath
-from tests.support.api.rpc import eventually
 from tests.support.envoy.xds import make_snapshot, upstream
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 LOOKUPS = {"db.example": Lookup(("2001:db8::1", "192.0.2.1")), "gone.example": Lookup(error="no such name")}
 

@@ -10,8 +10,8 @@ import pytest
 from node.api.envoy import messages, types
 from node.api.envoy.server import ADS_SERVICE, XdsServer
 from node.version import ENVOY_VERSION_MIN, ENVOY_VERSIONS, unsupported_envoy
-from tests.support.api.http_api import eventually, serving
-from tests.support.promises import PATIENCE_S
+from tests.support.api.http_api import serving
+from tests.support.promises import PATIENCE_S, eventually
 
 SIDECAR = {"ID": "web-1", "Name": "web", "Port": 80, "Connect": {"SidecarService": {"Port": 21999}}}
 

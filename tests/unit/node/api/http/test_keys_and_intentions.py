@@ -12,8 +12,8 @@ import pytest
 
 from cli.main import main
 from node.api.http.requests.context import HttpOptions
-from tests.support.api.http_api import eventually, serving
-from tests.support.promises import PATIENCE_S
+from tests.support.api.http_api import serving
+from tests.support.promises import PATIENCE_S, eventually
 from tests.unit.node.api.http.support_api import text
 
 

@@ -12,10 +12,10 @@ from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
 from tests.support.api.acl import ROOT, ask, guarded, token_with
-from tests.support.api.http_api import Node, SigningBackend, TestCa, eventually, serving
+from tests.support.api.http_api import Node, SigningBackend, TestCa, serving
 from tests.support.api.sidecar_check import SIDECAR, opened
 from tests.support.api.sidecar_stream import register
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 
 class WithoutQuorum(SigningBackend):

@@ -7,7 +7,8 @@ import json
 import logging
 from pathlib import Path
 
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
+from tests.support.promises import eventually
 
 
 async def test_the_log_can_be_streamed_below_the_nodes_own_level(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from node.errors import NodeError, NoLeader, Refused, UnknownOutcome, Unreachable
 from tests.support.api.http_api import serving
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 
 
 @pytest.mark.parametrize(

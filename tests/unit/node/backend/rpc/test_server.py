@@ -16,8 +16,8 @@ from node.backend.rpc.simulated_partitions import FaultFilter
 from node.config.settings import Limits
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.security.tls.contexts import ALPN_JOIN, joining_context
-from tests.support.api.rpc import eventually, rpc_ends
-from tests.support.promises import PATIENCE_S
+from tests.support.api.rpc import rpc_ends
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.both_loops import both_loops
 
 

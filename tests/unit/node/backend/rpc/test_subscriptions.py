@@ -23,8 +23,8 @@ from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.live_views import Views, ViewSet
 from node.config.settings import Limits
 from node.server.rpc.methods import is_essential
-from tests.support.api.rpc import eventually, rpc_ends
-from tests.support.promises import PATIENCE_S
+from tests.support.api.rpc import rpc_ends
+from tests.support.promises import PATIENCE_S, eventually
 
 CALLS_MAX = 16
 LIMIT = SUBSCRIPTIONS_FACTOR * CALLS_MAX

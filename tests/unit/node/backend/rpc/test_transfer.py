@@ -15,8 +15,8 @@ from node.backend.rpc.frames import Credit, Frame, Request
 from node.backend.rpc.methods import Call, Methods
 from node.backend.rpc.server import ServerConnection
 from node.errors import BadRequest, Unreachable
-from tests.support.api.rpc import eventually, rpc_ends
-from tests.support.promises import PATIENCE_S
+from tests.support.api.rpc import rpc_ends
+from tests.support.promises import PATIENCE_S, eventually
 
 STALL_S = 0.3
 CHUNKS, CHUNK = 200, b"x" * 65536

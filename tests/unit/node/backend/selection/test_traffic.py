@@ -23,8 +23,9 @@ from raftstate.model.proxy.protocol import default_protocol
 from raftstate.model.proxy.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, SidecarUpstream, by_key
 from raftstate.model.rows.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.state import commands as c
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
 from tests.support.api.sidecar_stream import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream
+from tests.support.promises import eventually
 
 Moment = tuple[frozenset[int], frozenset[int], bool]
 """Instances that are wanted, those registered, and whether the agent has restarted."""

@@ -19,7 +19,8 @@ from node.errors import BadRequest, NodeError, Unreachable
 from raftstate.model.rows.catalog import Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, DeregisterService, KVDelete, KVSet
 from tests.support.api.local_backend import LocalBackend
-from tests.support.api.rpc import eventually, rpc_ends
+from tests.support.api.rpc import rpc_ends
+from tests.support.promises import eventually
 from tests.support.timing.both_loops import both_loops
 
 PARAMS = {"prefix": "k/"}

@@ -27,7 +27,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import Session
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.state.history import EVERYTHING, Recorded
 
 PEM = b"-----BEGIN EC PRIVATE KEY-----\nabc"

@@ -13,8 +13,9 @@ from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.consul.agent_files import agent_of
+from tests.support.promises import eventually
 
 DEPTH = {"id": "depth", "name": "queue depth", "service_id": "worker", "ttl": "60s"}
 

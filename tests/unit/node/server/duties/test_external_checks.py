@@ -22,8 +22,8 @@ from node.errors import Refused
 from node.server.duties import external_checks
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, RegisterCheck, Txn
-from tests.support.api.http_api import eventually
 from tests.support.api.local_backend import LocalBackend
+from tests.support.promises import eventually
 
 OUTSIDE = {"external-node": "true"}
 

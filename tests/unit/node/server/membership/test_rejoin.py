@@ -8,7 +8,7 @@ import pytest
 
 from node.server.membership.rejoin import JOIN, LEAVE, Marker, MarkerDamaged, RejoinMarker
 from raftstate.errors import JournalFailed, RaftError, Stopped
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.raft.cluster import ReplicaCluster
 from tests.support.raft.machine import command
 from tests.support.raft.simdisk import SimCrash, SimDisk

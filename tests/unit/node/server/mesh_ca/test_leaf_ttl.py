@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 
 from raftstate.model.values.durations import format_duration
-from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, make_config
+from tests.support.promises import eventually
 
 
 async def lifetime_s(made: Cluster, file_s: float, *, by_api_s: float = 0.0) -> float:

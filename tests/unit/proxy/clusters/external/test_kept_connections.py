@@ -18,7 +18,8 @@ from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.gateways.egress import egress, serving_tls
 from tests.support.gateways.kept_connections import Stage
 from tests.support.ports import free_ports
-from tests.support.sidecars.agentless import Mesh, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh
 
 
 @pytest.fixture(params=["http", "http2"])
@@ -46,7 +47,7 @@ async def test_requests_leave_a_removed_endpoint_and_carry_the_host_of_the_new_o
     assert stage.one.hosts == [f"one.example:{one.port}"]
     assert stage.two.hosts == [f"two.example:{two.port}"]
     stage.gateway.gateway.sidecar.roles.tick(time.monotonic(), sweep=False)
-    await until(lambda: not stage.one.open)
+    await eventually(lambda: not stage.one.open)
 
 
 async def test_the_requests_of_one_connection_are_balanced(stage: Stage) -> None:
@@ -68,7 +69,7 @@ async def test_callers_share_a_connection_and_their_bytes_are_counted(stage: Sta
     stats = pairs["inbound", "web", "api"]
     assert (stats.total, stats.bytes_in > 0, stats.bytes_out > 0) == (3, True, True)
     stage.close()
-    await until(lambda: not stats.active)
+    await eventually(lambda: not stats.active)
 
 
 @pytest.mark.parametrize("stage", ["http"], indirect=True)
@@ -128,10 +129,10 @@ async def test_the_pool_of_a_removed_service_is_closed(stage: Stage) -> None:
     await stage.request()
     stage.close()
     gateway = stage.gateway.gateway
-    await until(lambda: not gateway.sidecar.live_calls())
+    await eventually(lambda: not gateway.sidecar.live_calls())
     await gateway.push(external=())
     gateway.sidecar.roles.tick(time.monotonic(), sweep=False)
-    await until(lambda: not stage.one.open)
+    await eventually(lambda: not stage.one.open)
 
 
 async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,7 +146,7 @@ async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.Mo
     await stage.request()
     monkeypatch.setattr(addresses, "resolve_with_ttl", moved)
     stage.gateway.gateway.sidecar.roles.terminating.tick(asyncio.get_running_loop().time() + 60, sweep=False)
-    await until(lambda: bool(queries))
+    await eventually(lambda: bool(queries))
     await stage.request()
     assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)
 
@@ -170,5 +171,5 @@ async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> Non
     tests = (RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),)),)
     await stage.endpoints(ExternalEndpoint("one.example", stage.one.port), tests=tests)
     await stage.request()
-    await until(lambda: [counts.same_status for counts in gateway.sidecar.report().mirrored] == [1])
+    await eventually(lambda: [counts.same_status for counts in gateway.sidecar.report().mirrored] == [1])
     assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)

@@ -25,7 +25,8 @@ from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import MeshService, TransparentConfig
 from tests.support.gateways.egress import Egress, egress, server_tls, serving_tls, trusting
 from tests.support.gateways.kept_connections import Server
-from tests.support.sidecars.agentless import Mesh, allow, hang_up, until
+from tests.support.promises import eventually
+from tests.support.sidecars.agentless import Mesh, allow, hang_up
 
 PORT = 8080
 VIRTUAL, ONE, TWO = "240.0.0.9", "192.0.2.1", "192.0.2.2"
@@ -239,10 +240,10 @@ async def test_the_pools_of_a_dialed_host_are_freed_after_its_last_client(stage:
     await stage.destination(ONE, TWO)
     await stage.call(ONE)
     upstream = stage.way.caller.sidecar.upstreams.by_name["api.virtual"]
-    await until(lambda: not upstream.connections)
+    await eventually(lambda: not upstream.connections)
     upstream.sweep()
     assert len(upstream.router.all_pools()) == 1
-    await until(lambda: not stage.way.gateway.sidecar.roles.live_calls())
+    await eventually(lambda: not stage.way.gateway.sidecar.roles.live_calls())
 
 
 def endpoints_of(*hosts: str) -> ExternalEndpoints:

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
-from tests.support.promises import PATIENCE_S
-
 GET = b"GET /x HTTP/1.1\r\nHost: db\r\n\r\n"
 
 
@@ -34,11 +30,3 @@ def replies(data: bytes) -> list[tuple[int, dict[str, str], bytes]]:
             body, data = data[:size], data[size:]
         found.append((status, headers, body))
     return found
-
-
-async def wait_for(condition: object, timeout_s: float = PATIENCE_S) -> None:
-    """Await a condition that the filter's timers bring about."""
-    assert callable(condition)
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110  (what is awaited has no event)
-            await asyncio.sleep(0.005)

@@ -9,9 +9,9 @@ import pytest
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http.filter import App, Rig, Seen, policy_of, rig, simple, undated
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.timing.socket_time import in_socket_time
-from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
+from tests.unit.proxy.http.h1.support_inbound import GET, replies
 
 ONLY_PUBLIC = policy_of(
     Intention(
@@ -38,7 +38,7 @@ async def test_requests_are_forwarded_on_one_keep_alive_connection() -> None:
         assert [seen.target for seen in r.app.seen] == ["/x"] * 3
         assert r.stats.requests == {("GET", 200, "app"): 3}
         assert r.stats.latency_count == 3
-        await wait_for(lambda: not r.http.connections)
+        await eventually(lambda: not r.http.connections)
 
 
 async def test_the_identity_header_is_set_and_client_supplied_values_are_stripped() -> None:
@@ -283,7 +283,7 @@ async def test_websocket_passes_raw_after_101() -> None:
         writer.write_eof()
         assert await reader.read() == b"bye"
         writer.close()
-        await wait_for(lambda: not r.http.connections)
+        await eventually(lambda: not r.http.connections)
 
 
 async def test_a_websocket_can_be_aborted() -> None:
@@ -437,7 +437,7 @@ async def test_draining_lets_requests_finish_and_then_closes() -> None:
         idle_reader, idle_writer = await r.connect()
         reader, writer = await r.connect()
         writer.write(GET)
-        await wait_for(lambda: r.app.seen and len(r.http.connections) == 2)
+        await eventually(lambda: r.app.seen and len(r.http.connections) == 2)
         r.http.drain()
         assert await asyncio.wait_for(idle_reader.read(), PATIENCE_S) == b""
         go_on.set()

@@ -10,9 +10,9 @@ import struct
 import pytest
 
 from tests.support.http.filter import App, Seen, rig
-from tests.support.promises import PATIENCE_S, promptly
+from tests.support.promises import PATIENCE_S, eventually, promptly
 from tests.support.timing.socket_time import in_socket_time
-from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
+from tests.unit.proxy.http.h1.support_inbound import GET, replies
 
 
 async def test_a_response_without_length_ends_with_the_apps_connection() -> None:
@@ -190,7 +190,7 @@ async def test_an_app_learns_at_once_that_its_client_is_gone(how: str, begun: by
     async with rig(App(answer=hang)) as r:
         reader, writer = await r.connect()
         writer.write(GET)
-        await wait_for(lambda: r.app.seen)
+        await eventually(lambda: r.app.seen)
         if begun:
             await reader.readuntil(b"\r\n\r\n")
         if how == "reset":
@@ -200,7 +200,7 @@ async def test_an_app_learns_at_once_that_its_client_is_gone(how: str, begun: by
             writer.close()
         async with promptly():
             await gone.wait()
-        await wait_for(lambda: not r.http.connections)
+        await eventually(lambda: not r.http.connections)
 
 
 async def test_a_half_closed_client_still_gets_its_responses() -> None:
@@ -225,7 +225,7 @@ async def test_an_early_response_ends_the_upload() -> None:
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\nabc")
         assert b" 413 " in await reader.read()
         writer.close()
-        await wait_for(lambda: not r.http.connections)
+        await eventually(lambda: not r.http.connections)
 
 
 async def test_a_client_that_reads_only_after_its_upload_gets_an_early_response() -> None:
@@ -259,7 +259,7 @@ async def test_an_event_stream_ends_with_its_client_whatever_the_app_does() -> N
         writer.write(GET)
         await reader.readuntil(b"data: 0\n\n")
         writer.close()
-        await wait_for(lambda: not r.http.connections)
+        await eventually(lambda: not r.http.connections)
         over.set()
 
 

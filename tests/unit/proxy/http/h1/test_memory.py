@@ -17,7 +17,7 @@ from proxy.net.memory_budget import MemoryBudget
 from proxy.router.h1_app import AppHttp1Connection
 from tests.support.http.filter import ALLOW_ALL, WEB
 from tests.support.http.inbound import Caller, InboundHttp
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 
 HEAD = b"GET /x HTTP/1.1\r\nHost: db\r\nX-One: 1\r\n"
 CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -87,7 +87,7 @@ class Filter:
     async def app(self) -> Wire:
         """Return the app's end, once it has the request."""
         await self.dialled.wait()
-        await until(lambda: bool(self.apps[-1].got))
+        await eventually(lambda: bool(self.apps[-1].got))
         return self.apps[-1]
 
 

@@ -16,7 +16,7 @@ from proxy.authz import Decision, Request
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX
 from proxy.http.h2.frames import STREAM_ID_MAX
 from proxy.router.h2_app import STREAMS_BEFORE_SETTINGS
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, setting
 
@@ -164,7 +164,7 @@ async def test_cancelled_requests_that_wait_for_an_app_are_released() -> None:
         for _ in range(STREAMS_BEFORE_SETTINGS + 1):
             s.request()
         s.client.push()
-        await until(lambda: len(s.connection._waiting) == 1)
+        await eventually(lambda: len(s.connection._waiting) == 1)
         for _ in range(50):
             s.request("/denied")
             stream_id = s.request()
@@ -236,6 +236,6 @@ async def test_a_grpc_stream_fails_if_it_times_out_but_not_if_it_is_cancelled(is
         if is_cancelled:
             s.client.conn.reset_stream(1, h2.errors.ErrorCodes.CANCEL)
             await s.step()
-        await until(lambda: bool(s.counters.requests))
+        await eventually(lambda: bool(s.counters.requests))
         assert s.counters.requests == {("POST", 200, "cut" if is_cancelled else "timeout"): 1}
         assert list(s.counters.failures.by_reason) == ([] if is_cancelled else ["stream-timeout"])

@@ -23,7 +23,7 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
 from raftstate.model.rows.intention import Permission
 from tests.support.http.inbound import Caller, InboundHttp2
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting
 
@@ -363,7 +363,7 @@ async def test_a_request_that_races_the_drain_goaway_is_served() -> None:
 async def test_a_client_that_does_not_acknowledge_a_drain_is_closed_after_a_timeout() -> None:
     async with setting(linger_s=0.02) as s:
         s.connection.drain()
-        await until(lambda: s.client.ended)
+        await eventually(lambda: s.client.ended)
 
 
 @in_virtual_time

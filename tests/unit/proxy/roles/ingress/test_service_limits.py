@@ -9,7 +9,7 @@ import pytest
 
 from node.backend.selection.proxy_settings import upstream_overrides
 from tests.support.gateways.ingress import listener_upstream, to_all
-from tests.support.sidecars.agentless import until
+from tests.support.promises import eventually
 from tests.unit.proxy.filters.stage import INGRESS, RESET, Server, _sidecar, stage
 
 pytestmark = pytest.mark.parametrize("case", [(INGRESS, "http", "http"), (INGRESS, "http2", "http")], ids="-".join)
@@ -35,7 +35,7 @@ async def test_a_slow_service_uses_only_its_own_limit(case) -> None:
         config, overrides = {"limits": {"max_concurrent_requests": 1}}, upstream_overrides({"UpstreamConfig": limits})
         await s.caller.push(upstreams=(msgspec.structs.replace(spec, config=config, overrides=overrides),))
         held = [asyncio.create_task(s.request("/slow")) for _ in range(2)]
-        await until(lambda: len(slow.seen) == 2)
+        await eventually(lambda: len(slow.seen) == 2)
         assert [(await s.request(path)).status for path in ("/slow", "/api")] == [503, 200]
         slow.open.set()
         assert [one.status for one in await asyncio.gather(*held)] == [200, 200]

@@ -18,7 +18,7 @@ from node.server.keys.acme.schedule import OrderError
 from proxy.identity.ingress_tls import names_of
 from raftstate.entries.kinds.acme_certificate import DNS_01, AcmeEntry
 from raftstate.model.rows.acme import AcmeChallenge
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.trust.pebble import local_dns, local_pebble
 
 

@@ -27,7 +27,7 @@ from raftstate.errors import RaftError
 from raftstate.model.rows.acme import AcmeCertificate, certificate_key_name
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import DeleteConfigEntry, SetAcmeCertificate, SetConfigEntry
-from tests.support.api.rpc import eventually
+from tests.support.promises import eventually
 from tests.support.state.log import Log
 from tests.support.trust.key_pairs import Pair
 from tests.support.trust.pebble import LocalPebble, local_pebble

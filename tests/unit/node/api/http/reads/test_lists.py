@@ -17,7 +17,8 @@ from node.backend.fairness.scheduler import scheduler
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.state import commands as c
 from tests.support.api.acl import ROOT, ask, guarded, token_with
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
+from tests.support.promises import eventually
 from tests.support.timing.work import counted
 
 KEYS = [f"app/{number:04}" for number in range(600)]

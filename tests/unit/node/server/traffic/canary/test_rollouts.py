@@ -20,7 +20,8 @@ from raftstate.state.config_entries import chain
 from raftstate.state.levels import KEY as LEVEL_KEY
 from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import eventually
 from tests.support.traffic.canary import HTTP, deploy, instance
 
 PATH = "/v1/canary/shop"

@@ -23,8 +23,9 @@ from node.backend.acl.tokens import hash_secret
 from node.errors import NodeError
 from raftstate.state.commands import DeleteToken, KVSet
 from tests.support.api.acl import guarded, token_with
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.http.raw import RawClient
+from tests.support.promises import eventually
 
 
 def register(port: int) -> dict[str, Any]:

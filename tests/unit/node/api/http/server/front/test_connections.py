@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from node.errors import BadRequest
-from tests.support.api.http_api import eventually
 from tests.support.http.raw import RawAnswer, RawClient
+from tests.support.promises import eventually
 from tests.unit.node.api.http.server.front.support_front import HOST, KV, READ, WEB, both, get, own, put
 
 CHUNKED = b"PUT /v1/kv/p HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from node.host import draining
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.http.raw import RawClient
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 from tests.unit.node.api.http.server.front.support_front import HOST, READ, get, put
 
 WRITE = put("/v1/kv/a", b"value")

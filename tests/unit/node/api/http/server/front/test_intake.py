@@ -8,7 +8,8 @@ import pytest
 
 from node.api.http.server.front.connection import Connection
 from node.api.http.server.front.intake import REQUESTS_PER_ITERATION
-from tests.support.api.http_api import eventually, serving
+from tests.support.api.http_api import serving
+from tests.support.promises import eventually
 from tests.unit.node.api.http.server.front.support_front import get
 
 

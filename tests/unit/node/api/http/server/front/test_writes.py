@@ -9,8 +9,9 @@ from typing import Any
 
 from node.backend.interface import Applied
 from raftstate.state import commands as c
-from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.http.raw import RawClient
+from tests.support.promises import eventually
 
 HOST = b"Host: 127.0.0.1:8500\r\n"
 
