@@ -73,7 +73,7 @@ groups:
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum<said>", action: "lictor status shows the details; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
+        annotations: {summary: "server {{ $labels.node }} is <state> and is not a Raft peer, so it does not count toward the quorum<said>", action: "lictor status shows the details; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
       - alert: LictorFindingAgentDown
         expr: 'lictor_finding{code="agent-down", severity="problem"}'
         for: 1m
@@ -699,6 +699,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<process> on {{ $labels.node }} has crashed <count> times in the last <window><state>; the last time: <error>", action: "lictor status shows the details; on {{ $labels.node }}: look for the cause in journalctl -u <unit>, and for a lack of memory in journalctl -k. Once it is fixed, this resets the count: systemctl restart <unit>"}
+      - alert: LictorFindingAgentStuck
+        expr: 'lictor_finding{code="agent-stuck", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the agent on {{ $labels.node }} does not follow the cluster, so its DNS and its proxies may use old data: <detail>", action: "lictor status shows the details; if that server is behind, fix it first; otherwise, restart the agent on {{ $labels.node }}"}
+      - alert: LictorFindingProxyStuck
+        expr: 'lictor_finding{code="proxy-stuck", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the proxy of <detail> on {{ $labels.node }} does not follow the cluster: it responds, but applies no new configuration", action: "lictor status shows the details; on {{ $labels.node }}: read the log of that proxy, and restart it"}
       - alert: LictorFindingJobFailing
         expr: 'lictor_finding{code="job-failing", severity="problem"}'
         for: 1m

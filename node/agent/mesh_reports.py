@@ -13,7 +13,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -89,6 +89,7 @@ class MeshReports:
         self.processes = ProcessMonitor(self._report_now)
         self.packet_loss = PacketLoss()
         self.probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None = None
+        self.probe_failed_servers: Callable[[Mapping[str, str]], Awaitable[Sequence[ProbedServer]]] | None = None
         self.renewal: Callable[[], Renewal] = Renewal
         traffic.on_calls = self._queue_calls
         traffic.on_failure = self._report_now
@@ -191,7 +192,7 @@ class MeshReports:
             trusts_network=trusts_network(),
             failing_jobs=self._tasks.jobs.failing(),
             subset_totals=self._traffic.subset_totals.rows(),
-            processes=self.processes.report(sidecars),
+            processes=(*self.processes.report(sidecars), *self._traffic.stuck_proxies()),
             lossy_links=self.packet_loss.report(),
         )
 

@@ -37,7 +37,11 @@ class StartFailed(HostError):
     """An attempt to start has failed, and will be retried."""
 
 
-class LockedOut(HostError):
+class NeedsOperator(HostError):
+    """A unit will not become ready by itself."""
+
+
+class LockedOut(NeedsOperator):
     """The cluster no longer accepts this host, so waiting does not help."""
 
     def __init__(self, cause: str) -> None:
@@ -208,7 +212,7 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
         failure = supervisor.failure(unit)  # first, because `problem` may know the cause
         try:
             text = problem()
-        except LockedOut:
+        except NeedsOperator:
             raise
         except UserFacingError as error:
             text = str(error)

@@ -69,6 +69,7 @@ class Behind:
     """The handlers and the state, which a request reaches once it is authorized."""
 
     result = QueryResult(1, True, 0, None)
+    applied_index = 0
     writes = SimpleNamespace()
     replica = SimpleNamespace(is_leader=True, reads=SimpleNamespace(caught_up=True))
     reads = SimpleNamespace(hub=SimpleNamespace(feed=lambda *subscription: True))
@@ -91,7 +92,7 @@ class Behind:
     def describe(self, result: QueryResult) -> str:
         return "" if result is self.result else "filtered"
 
-    async def as_reply(self, result: QueryResult) -> str:
+    async def as_reply(self, result: QueryResult, incarnation: bytes = b"") -> str:
         return self.describe(result)
 
 

@@ -47,6 +47,7 @@ from node.host.units import (
     AGENT_UNIT,
     BACKUP_UNIT,
     LockedOut,
+    NeedsOperator,
     Supervisor,
     Systemd,
     Unit,
@@ -60,6 +61,7 @@ from node.migration.units.lictor_units import override_settings
 from node.processes.startup.token_join import join_cluster
 from node.security.tls.certificates import ensure_local_pki, require_node
 from node.security.tls.join_tokens import parse_token
+from node.server.membership import new_cluster
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.values.address import host_port
 
@@ -459,24 +461,35 @@ def _start_agent(
             is_starting = isinstance(error, AgentDown) and not supervisor.failure(unit)
             if not is_starting:
                 reject_if_locked_out()
+            if not isinstance(error, AgentDown):
+                _reject_missing_data(directory, node)
             if joined is not None and error.reason == TOKEN_NOT_FOUND:
                 raise LockedOut(lockout.TOKEN_DELETED) from None
             raise
         if not is_listed:
             reject_if_locked_out()
+            _reject_missing_data(directory, node)
             return "the cluster does not list it as alive"
         is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
         return "" if is_member else "it is not a voter yet"
 
     try:
         await_ready(supervisor, unit, problem)
-    except LockedOut:
+    except NeedsOperator:
         raise
     except UserFacingError:
         if not supervisor.failure(unit):
             _reject_missing_leader(Api(trusted_address(), token=token))
         raise
     return Api(trusted_address(), token=token)
+
+
+def _reject_missing_data(directory: Path, node: NodeConfig) -> None:
+    """Raise NeedsOperator if the running agent refuses to start a new cluster."""
+    with as_owner(directory):
+        if new_cluster.is_waiting(node):
+            reason = new_cluster.refusal(load_placed(HostDirectory(directory).config, node.name).cluster, node)
+            raise NeedsOperator(f"{AGENT_UNIT} is running, but is not ready: {reason}")
 
 
 def _reject_missing_leader(api: Api) -> None:

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -36,9 +37,10 @@ from cli.terminal.output import called_as_consul, echo, note, print_json, print_
 from cli.terminal.progress import Progress
 from node.api.client.client import ROUTES
 from node.api.client.errors import ApiError
+from node.host.backup_files import latest_backup
 from node.host.pipes import rereadable
 from node.host.process_state.records import RECORDER
-from node.host.process_state.status import BACKUP_FAILING
+from node.host.process_state.status import BACKUP_FAILING, BACKUPS_MISSING
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
 from raftstate.model.values.wording import join_names
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
 
 INTERVAL_S = 3600.0
 RETAIN = 30
+FILE_CHECK_S = 5.0
 RETRY_S = 60.0
 """The maximum delay before a retry after a failure."""
 
@@ -226,7 +229,21 @@ def agent(args: Args) -> None:
             note(f"Snapshot failed: {text}. Retrying in {wait_s:g} s")
         if not interval_s:
             break
-        stopped.wait(wait_s)
+        if has_failed or args.given("then"):  # that command may move the files away
+            stopped.wait(wait_s)
+        else:
+            _watch_files(directory, stopped, wait_s)
+
+
+def _watch_files(directory: Path, stopped: threading.Event, wait_s: float) -> None:
+    """Wait for the next backup, and report while the directory has none."""
+    deadline = time.monotonic() + wait_s
+    was_empty = False
+    while (left_s := deadline - time.monotonic()) > 0 and not stopped.wait(min(left_s, FILE_CHECK_S)):
+        is_empty = latest_backup([directory]) is None
+        if is_empty != was_empty:
+            RECORDER.report(BACKUPS_MISSING if is_empty else "", str(directory.absolute()))
+        was_empty = is_empty
 
 
 def _prune(args: Args, directory: Path, new: Backup) -> Pruned:

@@ -67,6 +67,8 @@ class ConnectedSidecar(msgspec.Struct):
     """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
     applied: int = 0
     """Version of the last configuration update that the sidecar has applied; 0 if not reported."""
+    followed_at: float = 0.0
+    """Loop time of the last acknowledgement that had a newer version, or the current one."""
     ejected: tuple[EjectedInstance, ...] = ()
     """Upstream instances that it has ejected."""
     demands: tuple[Demand, ...] = ()

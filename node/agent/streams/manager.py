@@ -238,6 +238,8 @@ class SidecarStreams:
         if sidecar is None or sidecar.owner.pid != pid:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
+        if ack.version > sidecar.applied or sidecar.feed.is_current(sidecar.applied):
+            sidecar.followed_at = sidecar.acked_at
         sidecar.applied = ack.version or sidecar.applied
         sidecar.feed.builder.add_former_endpoints(ack.former_endpoints)
         sidecar.feed.refetch_keys(ack.providers_to_refresh)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
+from node.host.process_state.status import PROXY_STUCK, SIDECAR, Condition, ProcessStatus
 from node.observability.traffic.breakdown_ledger import SubsetTotals
 from node.observability.traffic.egress_ledger import EgressLedger
 from node.observability.traffic.ledger import Ledger
@@ -24,6 +25,8 @@ from raftstate.model.proxy.sidecar import SidecarAck, Watch
 from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.rows.intention import AUDIT, ENFORCE
 
+STUCK_AFTER_S = 30.0
+"""Longer than Envoy waits for a resource before it applies an update without it."""
 REPORT_INTERVAL_S = 15.0
 """How often sidecars report their traffic while nobody is watching."""
 
@@ -126,6 +129,16 @@ class TrafficReports:
     def audit_mode_count(self) -> int:
         """How many sidecars are in audit mode."""
         return sum(sidecar.mode == AUDIT for sidecar in self._connected.values())
+
+    def stuck_proxies(self) -> Iterator[ProcessStatus]:
+        """Yield the proxies that apply no updates. Those that are silent or report an error fail a check instead."""
+        for sidecar in self._connected.values():
+            has_reason = sidecar.config_error or sidecar.draining
+            if sidecar.applied and not has_reason and sidecar.acked_at - sidecar.followed_at > STUCK_AFTER_S:
+                name = sidecar.instance or sidecar.id
+                yield ProcessStatus(
+                    SIDECAR + name, service=sidecar.service, conditions=(Condition(PROXY_STUCK, name),)
+                )
 
     def with_reported_state(self, sidecar_id: str, state: SidecarState) -> SidecarState:
         """Return a sidecar's state, completed with what its process has reported."""

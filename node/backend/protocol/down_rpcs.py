@@ -33,3 +33,18 @@ class GetDownReports(OperatorRpc[list[DownReport]], frozen=True):
     """Return the reports that one server has received. Their nodes may have just returned."""
 
     spec = Spec("node.down_reports", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
+
+
+class ReportCleanStop(OperatorRpc[None], frozen=True):
+    """Tell the leader that a signal is stopping this node. Servers up to 0.9.0 lack it."""
+
+    spec = Spec(
+        "node.clean_stop",
+        Callers.AGENTS,
+        None,
+        Retry.SAFE,
+        on_leader=True,
+        reveals=Reveals.NOTHING,
+        caller_field="node",
+    )
+    node: str = ""

@@ -26,6 +26,9 @@ NAME_TAKEN = "name-taken"
 RAFT_DATA_LOST = "raft-data-lost"
 SETUP_UNFINISHED = "setup-unfinished"
 BACKUP_FAILING = "backup-failing"
+BACKUPS_MISSING = "backups-missing"
+AGENT_STUCK = "agent-stuck"
+PROXY_STUCK = "proxy-stuck"
 
 
 class Condition(Wire, frozen=True):

@@ -29,6 +29,7 @@ class Case(StrEnum):
 
     # What the subject is
     AGENT = "agent"
+    RUNNING = "running"
     REGISTRATION = "registration"
     NODE = "node"
     PROXY = "proxy"

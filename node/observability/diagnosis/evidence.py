@@ -121,6 +121,10 @@ class Evidence:
     servers: Servers = Servers()
     node: str = ""
     """The node whose agent has collected this."""
+    failed_servers: Sequence[ProbedServer] = ()
+    """The probes of the servers that the leader has failed."""
+    wait_reason: str = ""
+    """Why the diagnosing node, a server without a leader, takes no part in Raft."""
     probed_servers: Sequence[ProbedServer] = ()
     """Only if that agent has no leader."""
     renewal: Renewal = field(default_factory=Renewal)

@@ -208,6 +208,7 @@ async def _stop(process: NodeProcess, reason: signal.Signals | str, reporter: Do
             await process.leave()
         except NodeError as error:
             log.warning("stopping without leaving the cluster: %s", error)
+    process.is_signaled = isinstance(reason, signal.Signals)
     await process.stop()
     log.info("stopped: node=%s", process.node.name)
     if process.refusal is not None:

@@ -6,7 +6,7 @@ import asyncio
 import importlib
 import logging
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +16,7 @@ from node.backend.acl.tokens import AgentTokens
 from node.backend.interface import Backend
 from node.backend.protocol.consensus_rpcs import Renewal
 from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.down_rpcs import ReportCleanStop
 from node.backend.protocol.operator_rpcs import GetKnownServers
 from node.backend.protocol.wire import Versions
 from node.config.explain import NodeSettings
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.node")
 
 HAND_OVER_TIMEOUT_S = 2.0
+STOP_REPORT_TIMEOUT_S = 1.0
 Extension = Callable[["LocalAgent"], Coroutine[Any, Any, None]]
 """Work that runs in the agent's process, from its start until it stops."""
 
@@ -88,6 +90,8 @@ class NodeProcess:
         self._configured: ConfiguredAgent | None = None
         self.failed = False
         """Whether the node is stopping because Raft or an essential job has failed."""
+        self.is_signaled = False
+        """Whether it is stopping because of a signal."""
         self.refusal: ClonedHost | None = None
         """Set if the node is stopping because it is a copy of another."""
 
@@ -116,6 +120,7 @@ class NodeProcess:
         member = await self._build_server(tokens) if self.node.is_server else self._build_client(tokens)
         on_stop(member.stop)
         await member.start()
+        on_stop(self._report_clean_stop, member.backend)
         if self._installation.join_port is not None:
             await self._open_join_port(self._installation.join_port, member.backend)
         search = ServerSearch(member, self.config, self._installation)
@@ -146,6 +151,7 @@ class NodeProcess:
         strays = self._server.core.consensus.directory.strays if self._server is not None else lambda: ()
         probes = ServerProbes(self.config, self.node, member.backend, strays)
         reports.probe_servers = probes.results
+        reports.probe_failed_servers = probes.results_for
         reports.renewal = lambda: Renewal(member.renewal.failure, member.renewal.is_refused)
         if self._server is not None:
             on_expulsion = self._server.backend.route.set_exclusion
@@ -361,6 +367,13 @@ class NodeProcess:
         """Leave the cluster. Raises NodeError."""
         if self._services is not None:
             await self._services.agent.leave()
+
+    async def _report_clean_stop(self, backend: Backend) -> None:
+        """If the leader misses this, an ephemeral host counts as failed."""
+        if self.is_signaled and backend.contact().known_leader:
+            with suppress(NodeError, TimeoutError):
+                async with asyncio.timeout(STOP_REPORT_TIMEOUT_S):
+                    await call_operator(backend, ReportCleanStop(self.node.name))
 
     async def stop(self) -> None:
         """Transfer leadership while the API is still up, then stop all parts in reverse order."""

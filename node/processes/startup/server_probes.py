@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -41,6 +41,8 @@ class ServerProbes:
         self._backend = backend
         self._results: Sequence[ProbedServer] = ()
         self._valid_until = -math.inf
+        self._named_results: dict[str, ProbedServer] = {}
+        self._named_valid_until = -math.inf
         self._probing = asyncio.Lock()
 
     async def results(self) -> Sequence[ProbedServer]:
@@ -49,17 +51,34 @@ class ServerProbes:
         async with self._probing:
             if loop.time() >= self._valid_until:
                 self._valid_until = loop.time() + INTERVAL_S
-                self._results = await self._probe()
+                self._results = await self._probe_known()
         return self._results
 
-    async def _probe(self) -> Sequence[ProbedServer]:
+    async def results_for(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
+        """Like `results`, for these servers by name. They need not be Raft peers."""
+        loop = asyncio.get_running_loop()
+        async with self._probing:
+            if loop.time() >= self._named_valid_until:
+                self._named_valid_until = loop.time() + INTERVAL_S
+                self._named_results = {}
+            if missing := {name: address for name, address in addresses.items() if name not in self._named_results}:
+                self._named_results |= {server.node: server for server in await self._probe(missing)}
+            return [server for name, server in self._named_results.items() if name in addresses]
+
+    async def _probe_known(self) -> Sequence[ProbedServer]:
+        try:
+            known = await call_operator(self._backend, GetKnownServers())
+        except NodeError:
+            return ()
+        return await self._probe({row["Node"]: row["Address"] for row in known["Servers"]})
+
+    async def _probe(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
         config = self._config
         try:
             context = probe_context(TlsFiles(config.tls_dir), certified_name(self._node.data_dir) or self._node.name)
-            known = await call_operator(self._backend, GetKnownServers())
         except (NodeError, OSError):
             return ()
-        probes = (probe_server(row["Node"], row["Address"], context, config.datacenter) for row in known["Servers"])
+        probes = (probe_server(name, address, context, config.datacenter) for name, address in addresses.items())
         servers = sorted(await asyncio.gather(*probes), key=lambda server: server.node)
         foreign = {stray.address for stray in self._strays()}
         return [replace(server, in_other_cluster=server.address in foreign) for server in servers]

@@ -44,6 +44,7 @@ from node.server.backend.handed_over_streams import HandedOverStreams
 from node.server.backend.incarnation import Incarnation
 from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
+from node.server.backend.stuck_agents import STUCK_AFTER_S, StuckAgents
 from node.server.backend.writes import ServerWrites
 from raftstate.errors import RaftError
 from raftstate.loop_load import LOOP
@@ -98,6 +99,7 @@ class ServerBackend:
         self.host_id = host_id
         self.incarnation = Incarnation(lambda: reads.source)
         self.lag = LagMonitor(replica, route, self.incarnation)
+        self._stuck_agents = StuckAgents()
         self._streams = HandedOverStreams(reads, route, self.lag, lambda: replica.applied_index)
         self._seen = writes.seen
         self._handed_over_index = 0
@@ -282,6 +284,17 @@ class ServerBackend:
                 f"this server has not caught up with the index that the client has already seen ({error}): retry, "
                 "or try another server"
             ) from None
+
+    def record_unserved(self, agent: str, error: NodeError) -> None:
+        """Record that a client agent's subscription or stale read has failed."""
+        self._stuck_agents.record_failure(agent, str(error), self._loop.time())
+
+    def why_stuck(self, agent: str) -> str:
+        """Return why a client agent of this server gets no changes; empty if it does."""
+        if error := self._stuck_agents.problem_of(agent, self._loop.time()):
+            return f"{self.node} keeps failing its requests ({error})"
+        is_behind = self.lag.age_ms(0) > STUCK_AFTER_S * 1000
+        return f"it uses {self.node}, which is behind the leader" if is_behind and agent != self.node else ""
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe."""

@@ -18,6 +18,7 @@ import msgspec
 
 from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.callers import LEADER, REPLICATION, Caller
+from node.backend.protocol.down_rpcs import ReportCleanStop
 from node.backend.protocol.host_rpcs import AwaitHeartbeat
 from node.backend.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.config.settings import Liveness
@@ -28,6 +29,7 @@ from node.server.backend.actions import Actions
 from node.server.backend.backend import ServerBackend
 from node.server.backend.dead_servers import DeadServers
 from node.server.duties import gone_hosts
+from node.server.duties.clean_stops import LATE_HEARTBEAT_S, STOPPED_OUTPUT, departed, has_stopped, leaves_after_stop
 from node.server.duties.liveness import (
     ALIVE_OUTPUT,
     DEAD_OUTPUT,
@@ -138,6 +140,7 @@ class LeaderDuties:
         self._proposal_slots = asyncio.Semaphore(PROPOSALS_MAX)
         self._wake = asyncio.Event()
         self._status_pending: set[str] = set()
+        self._just_stopped: set[str] = set()
         self._awaited_heartbeats = WeakValueDictionary[str, asyncio.Event]()
         self.leading = False
         replica.on_leader(lambda leader: self._wake.set())
@@ -163,8 +166,19 @@ class LeaderDuties:
             if self._awaited_heartbeats and (heard := self._awaited_heartbeats.pop(node, None)) is not None:
                 heard.set()
             check = checks.get((node, SERF_HEALTH))
-            if check is not None and check.status != PASSING:
+            if check is None or node in self._just_stopped:
+                continue
+            if check.status != PASSING or check.output == STOPPED_OUTPUT:
                 self._set_status(node, PASSING, ALIVE_OUTPUT)
+
+    async def record_clean_stop(self, request: ReportCleanStop) -> None:
+        """Handle `ReportCleanStop`; see `node.server.duties.clean_stops`."""
+        check = self._store.checks.rows.get((request.node, SERF_HEALTH))
+        if check is None or not leaves_after_stop(self._store, request.node):
+            return
+        self._just_stopped.add(request.node)
+        asyncio.get_running_loop().call_later(LATE_HEARTBEAT_S, self._just_stopped.discard, request.node)
+        await self._write_status(request.node, check.status, STOPPED_OUTPUT)
 
     async def await_heartbeat(self, request: AwaitHeartbeat) -> str:
         """Handle `AwaitHeartbeat`. Raises NoLeader if this server may have missed a heartbeat."""
@@ -193,7 +207,7 @@ class LeaderDuties:
     async def _write_status(self, node: str, status: str, output: str) -> None:
         try:
             check = self._store.checks.rows.get((node, SERF_HEALTH))
-            if check is None or check.status == status:
+            if check is None or (check.status, check.output) == (status, output):
                 return
             log.warning("liveness: %s is %s: %s", node, status, output)
             row = Check(node=node, check_id=SERF_HEALTH, name=check.name, status=status, output=output)
@@ -313,14 +327,30 @@ class LeaderDuties:
             self._detector.sync(monitored.alive, now)
         delay_s = self._replica.follower_stall_s()  # heartbeats and renewals may be waiting there
         for node in self._detector.failed(now, delay_s):
-            self._set_status(node, CRITICAL, DEAD_OUTPUT)
+            self._set_status(node, CRITICAL, STOPPED_OUTPUT if has_stopped(self._store, node) else DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
+        self._deregister_departed()
         self._unregistered = {node for node in self._unregistered if node not in self._store.nodes.rows}
         if due := self.silent_nodes.due(self._store, monitored.alive, monitored.critical, self._unregistered, now):
             self._unregistered.difference_update(due)
             self._tasks.spawn(self._remove_nodes({node: self._removal(node, down_s) for node, down_s in due.items()}))
         self._expire_sessions(self._session_clock.read(now), delay_s)
         self._track_server_health(now)
+
+    def _deregister_departed(self) -> None:
+        if not (failed := self._monitored.critical - self._status_pending):
+            return
+        servers = server_names_in(self._store, self._replica.members()).values()
+        for node in departed(self._store, failed, servers):
+            self._status_pending.add(node)
+            self._tasks.spawn(self._deregister(node))
+
+    async def _deregister(self, node: str) -> None:
+        try:
+            log.info("liveness: deregistering the ephemeral host %s, which was shut down", node)
+            await self._propose(DeregisterNode(node))
+        finally:
+            self._status_pending.discard(node)
 
     async def _remove_nodes(self, commands: dict[str, Command]) -> None:
         """Deregister or expel the nodes that have been silent for days."""

@@ -68,6 +68,11 @@ class Permission:
         self._allowed.unlink(missing_ok=True)
 
 
+def is_waiting(node: NodeConfig) -> bool:
+    """Whether a running server waits with its `refusal`."""
+    return (node.data_dir / _REFUSED).exists()
+
+
 def allow_new_cluster(node: NodeConfig) -> None:
     """The command's side. Return once the server has the permission. Raises NodeError."""
     allowed = node.data_dir / _ALLOWED

@@ -39,7 +39,7 @@ from node.backend.protocol.wire import (
 )
 from node.backend.rpc.methods import Call, Feed, Methods
 from node.config.settings import SERVER
-from node.errors import BadRequest, NodeError, Refused
+from node.errors import BadRequest, NodeError, Refused, TimedOut, Unreachable
 from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
@@ -239,11 +239,15 @@ class ServerRpc:
         except RaftError as error:
             raise translate(error) from None
         self._authorize_subscription(call, request)
-        await self._backend.catch_up(request.seen_index)
         events = self._backend.reads.subscribe(_query_for(request), request.params, from_index=request.from_index)
-        async with aclosing(cast(Any, events)):
-            async for event in events:
-                yield event.packed
+        try:
+            async with aclosing(cast(Any, events)):
+                await self._backend.catch_up(request.seen_index)
+                async for event in events:
+                    yield event.packed
+        except (TimedOut, Unreachable) as error:
+            self._backend.record_unserved(call.peer.node, error)
+            raise
 
     async def sign(self, call: Call) -> bytes:
         """Sign a leaf for the node named in the caller's certificate. A server may forward its agents' requests."""

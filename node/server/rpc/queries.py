@@ -32,7 +32,7 @@ from node.backend.state_reads.page_transfer import encode_pages
 from node.backend.state_reads.replies import as_reply
 from node.backend.state_reads.views import canonical
 from node.config.settings import SERVER
-from node.errors import Busy, Refused
+from node.errors import Busy, Refused, TimedOut
 from node.server.backend.backend import ServerBackend
 from raftstate.acl import Authorizer
 
@@ -61,7 +61,14 @@ class QueryRpc:
         work = self._work(call, request)
         if self._limits is not None and request.is_limited and call.peer.role != SERVER:
             self._limits.admit(work.party, READ_RATE)
-        reply = await work.run(with_current_tokens(partial(self._reply, call, request, work), request.token_versions))
+        try:
+            reply = await work.run(
+                with_current_tokens(partial(self._reply, call, request, work), request.token_versions)
+            )
+        except TimedOut as error:
+            if request.mode == "stale":
+                self._backend.record_unserved(call.peer.node, error)
+            raise
         work.usage.sent_bytes += len(reply)
         return reply
 

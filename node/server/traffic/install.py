@@ -36,6 +36,7 @@ def install(core: ServerCore) -> MeshTraffic:
         core.nodes.other_servers,
         core.nodes.agents,
         lambda name: identities_behind(core.nodes.store, name),
+        core.backend.why_stuck,
     )
     core.handlers.add(Report, mesh.report)
     core.handlers.add(GetTraffic, mesh.traffic)

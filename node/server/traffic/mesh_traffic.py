@@ -40,6 +40,7 @@ from node.backend.protocol.reports import (
 )
 from node.backend.protocol.wire import OperatorRequest, encode
 from node.errors import BadRequest, NodeError
+from node.host.process_state.status import AGENT, AGENT_STUCK, Condition, ProcessStatus
 from node.observability.traffic.breakdown import (
     PodIdentities,
     ServiceBreakdown,
@@ -110,6 +111,7 @@ class MeshTraffic:
         servers: Callable[[], Iterable[tuple[str, str]]],
         agents: Callable[[], Iterable[str]],
         pod_identities: PodIdentities = lambda name: None,
+        why_stuck: Callable[[str], str] = lambda node: "",
     ) -> None:
         """``call_server`` runs an RPC on another server, given its name, its address, the request and a timeout.
 
@@ -119,6 +121,7 @@ class MeshTraffic:
         self._call_server = call_server
         self._servers = servers
         self._agents = agents
+        self._why_stuck = why_stuck
         self._reports: dict[str, _LastReport] = {}
         self._gathered: dict[str, _LastReport] = {}
         """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
@@ -265,7 +268,17 @@ class MeshTraffic:
         now = self._now()
         for node in [node for node, stored in self._reports.items() if stored.at < now - RETENTION_S]:
             del self._reports[node]
-        return [_Row(node, now - stored.at, stored.report) for node, stored in self._reports.items()]
+        return [
+            _Row(node, now - stored.at, self._completed(node, stored.report))
+            for node, stored in self._reports.items()
+        ]
+
+    def _completed(self, node: str, report: AgentTraffic) -> AgentTraffic:
+        """Add what this server knows about an agent."""
+        if not (problem := self._why_stuck(node)):
+            return report
+        status = ProcessStatus(AGENT, conditions=(Condition(AGENT_STUCK, problem),))
+        return msgspec.structs.replace(report, processes=(*report.processes, status))
 
     async def _gather(self) -> None:
         request = GetTraffic(own=True, breakdowns=self._requested.names(self._now()))

@@ -9,7 +9,17 @@ from functools import partial
 from tests.simulation.cluster import checks, operations, program, slowness, ttl_checks
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.hosts import Host
-from tests.simulation.cluster.plan import CHECKS, FAULTS, HOST_EVENTS, MISLEADING, OPERATIONS, Plan, Step, Target
+from tests.simulation.cluster.plan import (
+    CHECKS,
+    DISASTERS,
+    FAULTS,
+    HOST_EVENTS,
+    MISLEADING,
+    OPERATIONS,
+    Plan,
+    Step,
+    Target,
+)
 from tests.simulation.cluster.verdict import VIOLATIONS, Invariant, Violation, violate
 from tests.simulation.cluster.world import World
 from tests.simulation.system.determinism import seed_everything
@@ -108,7 +118,7 @@ def _take(world: World, step: Step) -> None:
         world.inject(FAULTS[step.action], host, duration_s)
     else:
         world.narrate(f"{step.action}, with the target {host.name}")
-        (OPERATIONS | HOST_EVENTS | MISLEADING)[step.action](world, host)
+        (OPERATIONS | DISASTERS | HOST_EVENTS | MISLEADING)[step.action](world, host)
     if step.action != "interrupt":
         world.interruptions.clear()
     sleep(world.random.choice((0.01, 0.01, 1, 4)))

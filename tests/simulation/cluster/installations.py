@@ -36,6 +36,10 @@ class Installation(ABC):
     @abstractmethod
     def join(self, host: Host, sponsor: Host) -> None: ...
 
+    def offline_flags(self, host: Host) -> str:
+        """Return the flags with which a command finds the data of a stopped server."""
+        return f"-config {host.directory}/cluster.toml -node {host.name}"
+
     def create_image(self, sponsor: Host) -> None:  # noqa: B027
         """Prepare what all servers of an autoscaling group get."""
 
@@ -58,6 +62,11 @@ class Setup(Installation):
         host.is_set_up = True
         host.token = (host.directory / "tokens/management").read_text().strip()
         self.token = host.put("acl/token", {"Policies": [{"Name": "global-management"}]})["SecretID"]
+        host.token = self.token
+
+    def rebuild(self, host: Host, backup: Path) -> None:
+        host.run(f"setup server -restore {backup} -recovery-file {KERNEL.directory}/recovery.key")
+        host.is_set_up = True
         host.token = self.token
 
     def join(self, host: Host, sponsor: Host) -> None:
@@ -160,6 +169,9 @@ class ConsulFlags(Installation):
             self._start(host, "-server")
         else:
             self.bootstrap(host)
+
+    def offline_flags(self, host: Host) -> str:
+        return f"-config {host.directory}/data/cluster.toml -node {host.name}"
 
     def _start(self, host: Host, role: str) -> None:
         flags = f"-encrypt {self._key} -retry-join {SERVERS_NAME}"

@@ -137,7 +137,6 @@ def lose_all_disks(world: World, host: Host) -> None:
     backups = Path(KERNEL.directory, "scheduled")
     backups.mkdir()
     save = partial(world.servers[0].run, f"snapshot agent -interval 0 -retain 2 -local-path {backups}")
-    sleep(6)  # for this step's chores: a watch that has seen a lost write lasts until its wait ends
     with world.traffic.suspended(), world.clients.suspended():
         for _ in range(2):
             save()
@@ -433,6 +432,26 @@ def scale_down(world: World, target: Host) -> None:
     checks.check_convergence(world)
 
 
+def shut_down_hosts(world: World, target: Host) -> None:
+    """Only an ephemeral host that was shut down leaves the catalog, also if the leader changes. It can return."""
+    permanent = next(host for host in world.hosts if not host.is_server)
+    stopped, restarted = _pool(world, 2)
+    server = world.a_server()
+    with world.traffic.suspended():
+        restarted.services.enable(AGENT, restarted.services.disable(AGENT))
+        sleep(checks.DETECTION_S)
+        restarted.power_off()
+        services = {host: host.services.disable(AGENT) for host in (permanent, stopped)}
+        _change_leader(world)
+        sleep(checks.DETECTION_S)
+        gone = {host.name for host in world.hosts} - {row["Node"] for row in server.get("catalog/nodes")}
+        _forbid(gone != {stopped.name}, f"{sorted(gone)} have left the catalog, instead of {stopped.name}")
+        restarted.power_on()
+        for host, service in services.items():
+            host.services.enable(AGENT, service)
+        checks.check_convergence(world)
+
+
 # Clocks
 
 
@@ -541,6 +560,6 @@ STEPS = (
     *(unmount_disk, unmount_two_disks, unmount_all_disks, lose_all_disks, unmount_whole_directories),
     *(lose_disks_in_turn, forget_cluster_in_turn, put_raft_data_back),
     *(boot_copies, reboot_beside_copy, return_after_takeover, move_damaged_server, lose_server_before_restart),
-    *(cut_voter_from_leader, partition_few_hosts, partition_all_hosts, scale_down),
+    *(cut_voter_from_leader, partition_few_hosts, partition_all_hosts, scale_down, shut_down_hosts),
     *(jump_clocks, jump_backup_clock, break_instance_for_long, jump_clocks_before_finalizing),
 )

@@ -11,12 +11,14 @@ from tests.simulation.cluster import (
     canary,
     checks,
     decades,
+    disasters,
     draining,
     faults,
     guarantees,
     host_events,
     misleading,
     operations,
+    outages,
     sizes,
     slowness,
 )
@@ -26,9 +28,10 @@ CANDIDATES = 5000
 """How many seeds `covering_seeds` chooses from."""
 FAULTS = {fault.__name__: fault for fault in faults.FAULTS}
 OPERATIONS = {operation.__name__: operation for operation in operations.OPERATIONS}
+DISASTERS = {step.__name__: step for step in disasters.STEPS}
 HOST_EVENTS = {event.__name__: event for event in host_events.EVENTS}
 """Steps that ``ways`` and ``replay --steps`` take, but no seed draws."""
-MISLEADING = {step.__name__: step for step in misleading.STEPS}
+MISLEADING = {step.__name__: step for step in (*misleading.STEPS, *outages.STEPS)}
 """Steps that only ``replay --steps`` takes."""
 CHECKS = {
     check.__name__: check
@@ -47,6 +50,8 @@ CHECKS = {
     )
 }
 """The steps that have no target."""
+DISASTER_SHARE = 0.25
+"""The share of the seeds that begin with a recovery from a disaster."""
 SLOW_SHARE = 0.6
 """The share of the seeds that end with a slow cluster."""
 
@@ -70,7 +75,7 @@ class Step(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Step:
         action, target, seed = text.split(":")
-        if action not in FAULTS | OPERATIONS | HOST_EVENTS | MISLEADING | CHECKS:
+        if action not in FAULTS | OPERATIONS | DISASTERS | HOST_EVENTS | MISLEADING | CHECKS:
             raise ValueError(action)
         return cls(action, Target(target), int(seed))
 
@@ -106,7 +111,7 @@ def generate(seed: int) -> Plan:
         heartbeat_s=rng.choice((0.06, 0.15, 0.15, 0.15, 0.15)),
         instances=rng.choice((1, 2)),
         is_finalized=(is_finalized := rng.random() < 0.8),
-        steps=_steps(rng, is_finalized) + _slow_steps(rng),
+        steps=_disaster_steps(seed) + _steps(rng, is_finalized) + _slow_steps(rng),
     )
 
 
@@ -159,6 +164,14 @@ def _steps(rng: random.Random, is_finalized: bool) -> tuple[Step, ...]:
         actions.append("check_canary")
     targets = [*Target, Target.FOLLOWER]
     return tuple(Step(action, rng.choice(targets), rng.randrange(1000)) for action in actions)
+
+
+def _disaster_steps(seed: int) -> tuple[Step, ...]:
+    """They come first: after a rotation of keys, a rebuild would need other commands."""
+    rng = random.Random(f"disaster {seed}")
+    if rng.random() >= DISASTER_SHARE:
+        return ()
+    return (Step(rng.choice(list(DISASTERS)), rng.choice((Target.LEADER, Target.FOLLOWER)), rng.randrange(1000)),)
 
 
 def _slow_steps(rng: random.Random) -> tuple[Step, ...]:

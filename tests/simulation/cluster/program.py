@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from functools import cache, partialmethod
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
+from types import SimpleNamespace
 
 from tests.simulation.system import determinism
 from tests.simulation.system.install import install
@@ -43,11 +44,17 @@ def load() -> None:
             module.datetime = _Datetime
     sys.modules["raftstate.storage.journal_sync"].DiskAio = _no_asynchronous_io
     sys.modules["node.host.units"].Background = lambda directory: KERNEL.machine.services
+    sys.modules["cli.commands.setup.backups"].subprocess = SimpleNamespace(call=_call_lictor)
     leader_link = sys.modules["node.agent.servers.leader_link"]
     leader_link.BUSY_CALLS = BUSY_CALLS
     leader_link.IDLE_CALLS = BUSY_CALLS // 2
     key_pair = sys.modules["node.security.tls.pem_files"].KeyPair
     key_pair.problem = cache(key_pair.problem)  # it depends only on the pair, which OpenSSL is slow to parse
+
+
+def _call_lictor(command: list[str], **options: object) -> int:
+    program = sys.modules["node.host.installation"].LICTOR
+    return KERNEL.machine.execute(command[len(program) :], as_root=True).exit_code
 
 
 def _source_finder(path: str) -> FileFinder:

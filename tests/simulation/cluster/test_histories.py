@@ -71,6 +71,7 @@ PLANTED = {
     ),
     "unconfirmed_tokens": ("3 --steps check_revocation:leader:1", "a deleted token is denied"),
     "endless_waits": ("13 --steps check_lock_holders:leader:5", "holder learns of its loss"),
+    "lasting_indexes": ("2 --steps rebuild_cluster:leader:2", "follow a recovered cluster"),
     "renewed_deadlines": ("13 --steps recurring_stalls:leader:7 check_detection:leader:1", "a dead node fails"),
     "lock_delay_in_log_time": ("13 --steps check_lock_delay:leader:2", "a lock delay has its full length"),
     "evicted_request_ids": ("2 --steps check_retries:leader:1", "a write is applied once"),
@@ -97,6 +98,7 @@ MISLEADING = (
     "28 partition_few_hosts:leader",
     "28 partition_all_hosts:leader",
     "28 scale_down:leader",
+    "28 shut_down_hosts:leader",
     "28 jump_clocks:leader",
     "2 jump_clocks:leader",
     "5 jump_backup_clock:agent",
@@ -104,6 +106,20 @@ MISLEADING = (
     "3 jump_clocks_before_finalizing:leader",
 )
 """Seeds and steps. Seeds 28 and 3 have three servers from ``lictor setup``, 2 has one, and 5 has Consul's flags."""
+OUTAGES = (
+    "28 rebuild_cluster:leader:2",
+    "5 rebuild_cluster:leader:5",
+    "28 start_empty_and_restore:leader:5",
+    "28 force_recovery:leader:2",
+    "5 force_recovery:follower:1",
+    "28 roll_back_servers:leader:1",
+    "5 roll_back_servers:leader:2",
+    "28 wait_without_quorum:follower:1",
+    "5 wait_without_quorum:leader:1",
+    "2 wait_without_quorum:agent:1",
+    "28 remove_running_server:follower:1",
+    "2 set_up_without_data:leader:1",
+)
 SLOWNESS = (
     "slow_disks:leader:9",
     "recurring_stalls:leader:7",
@@ -166,6 +182,12 @@ def test_a_history_that_once_failed_passes(simulate: Simulate, finding: str) -> 
 def test_no_automatic_action_is_misled(simulate: Simulate, situation: str) -> None:
     seed, step = situation.split()
     simulate(f"replay {seed} --steps {step}:1")
+
+
+@pytest.mark.parametrize("situation", OUTAGES)
+def test_everything_follows_the_cluster_after_an_outage(simulate: Simulate, situation: str) -> None:
+    seed, step = situation.split()
+    simulate(f"replay {seed} --steps {step}")
 
 
 @pytest.mark.parametrize("slowness", SLOWNESS)

@@ -40,6 +40,7 @@ class Invariant(Enum):
     TTL = "liveness: a TTL check without updates turns critical"
     RENEWAL = "liveness: sidecars have valid certificates"
     WATCH = "liveness: a watch sees the last change"
+    FOLLOWING = "liveness: agents and proxies follow a recovered cluster"
     SYNC = "liveness: the catalog follows the agents"
     CANARY = "liveness: a bad canary is withdrawn"
     ALARM = "diagnosis: status reports a broken cluster"

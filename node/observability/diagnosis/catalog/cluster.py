@@ -223,9 +223,13 @@ SERVER_NOT_VOTING = Code(
 )
 SERVER_REMOVED = Code(
     "server-removed", "server", WARNING,
-    "server {node} is down and is not a Raft peer, so it does not count toward the quorum{said}",
+    "server {node} is {state} and is not a Raft peer, so it does not count toward the quorum{said}",
     f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START}",
-    {Case.LOCAL: f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START_LOCAL}", **_AS_REPORTED},
+    {
+        Case.LOCAL: f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START_LOCAL}",
+        Case.RUNNING: f"to add it again, restart its agent; {_EXPEL}",
+        **_AS_REPORTED,
+    },
 )
 LAST_BACKUP = Code("last-backup", "backup", NOTE, "the last backup succeeded {age} ago")
 BACKUP_UPLOAD_FAILED = Code(

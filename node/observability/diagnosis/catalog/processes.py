@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from node.observability.diagnosis.cases import Case
+from node.observability.diagnosis.catalog import ANYWHERE, NODE
+from node.observability.diagnosis.catalog.cluster import NODE_DOWN, QUORUM_LOST
 from node.observability.diagnosis.catalog.configuration import GATEWAY_NOT_RUNNING
 from node.observability.diagnosis.catalog.instances import GATEWAY_DOWN, SIDECAR_DOWN
 from node.observability.diagnosis.findings import DEGRADED, WARNING, Code, Relation
@@ -100,6 +102,22 @@ SETUP_UNFINISHED = Code(
     "`setup {detail}` has failed or was interrupted on {node}, so the host may lack its tokens, its backups or the "
     "recovery file",
     "on {node}, with the same flags as before: {setup}. It keeps what is already done",
+)
+AGENT_STUCK = Code(
+    "agent-stuck", "process", DEGRADED,
+    "the agent on {node} does not follow the cluster, so its DNS and its proxies may use old data: {detail}",
+    "if that server is behind, fix it first; otherwise, restart the agent on {node}",
+    explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, NODE_DOWN)],
+)
+PROXY_STUCK = Code(
+    "proxy-stuck", "process", DEGRADED,
+    "the proxy of {detail} on {node} does not follow the cluster: it responds, but applies no new configuration",
+    "on {node}: read the log of that proxy, and restart it",
+)
+BACKUPS_MISSING = Code(
+    "backups-missing", "process", WARNING, "all backup files in {detail} on {node} are gone",
+    "find out what has removed them. To save a backup now, on {node}: systemctl restart lictor-backup; without "
+    "systemd, restart its snapshot agent",
 )
 BACKUP_FAILING = Code(
     "backup-failing", "process", WARNING, "the last backup on {node} has failed: {detail}",

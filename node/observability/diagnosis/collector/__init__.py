@@ -45,6 +45,7 @@ RESTRICTED = "access control hides part of the mesh from this token: it needs to
 
 class _Prober(Protocol):
     probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None
+    probe_failed_servers: Callable[[Mapping[str, str]], Awaitable[Sequence[ProbedServer]]] | None
     renewal: Callable[[], Renewal]
 
     def own_conditions(self) -> Sequence[Condition]: ...
@@ -150,6 +151,12 @@ class Collector:
         """Probe the servers, if they are this agent's. Any token may see them, as in the error for a lost quorum."""
         probe = self.agent.mesh_reports.probe_servers
         return () if self.is_remote or probe is None else await probe()
+
+    async def probe_failed_servers(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
+        """Probe these servers of this agent's datacenter, by name."""
+        if self.is_remote or not addresses or (probe := self.agent.mesh_reports.probe_failed_servers) is None:
+            return ()
+        return await probe(addresses)
 
     def own_conditions(self) -> Sequence[Condition]:
         """Return what this agent says about itself, if it belongs to the datacenter and the token may read it."""

@@ -27,6 +27,7 @@ from node.backend.protocol.operator_rpcs import (
     GetAutopilotHealth,
     GetFederation,
     GetPendingUpgrade,
+    GetRaftStatus,
     GetReviewerExpiries,
     PeerAddresses,
 )
@@ -132,6 +133,7 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
         consensus=consensus,
         node=collector.agent.options.node,
         probed_servers=probed_servers,
+        wait_reason=await _wait_reason(collector) if no_leader else "",
         renewal=collector.agent.mesh_reports.renewal() if probed_servers else Renewal(),
         own_conditions=collector.own_conditions(),
         down_reports=down_reports,
@@ -172,10 +174,11 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
         row.node: host_port(row.address, row.service_port) for row in server_rows.decode(list[CatalogService])
     }
     servers = Servers(frozenset(addresses), no_leader, addresses=addresses)
-    (instances, endpoints), decisions, canaries, (evidence, external) = await gather(
+    (instances, endpoints), decisions, canaries, failed_servers, (evidence, external) = await gather(
         _unhealthy_services(collector, checks, traffic.pairs),
         _decisions(collector, traffic.pairs),
         collector.newer_rows(backend, "canary.list", Canary),
+        collector.probe_failed_servers({} if no_leader else _failed_addresses(addresses, failed_nodes(checks))),
         _from_leader(collector, replace(evidence, servers=servers), checks),
     )
     servers = evidence.servers
@@ -191,6 +194,7 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
         sync_nodes=[node.node for node in external if node.node.startswith(SYNC_PREFIX)],
         decisions=decisions,
         canaries=canaries,
+        failed_servers=failed_servers,
         default_allow=collector.default_allow,
         now=time.time(),
     )
@@ -202,6 +206,23 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
         services.filtered or critical.filtered or agents.filtered or collector.view.filtered,
     )
     return without_finished_jobs(evidence), census
+
+
+def _failed_addresses(addresses: dict[str, str], failed: frozenset[str]) -> dict[str, str]:
+    """Return the addresses of the failed servers, except those that a live server has taken over."""
+    taken = {address for name, address in addresses.items() if name not in failed}
+    return {name: address for name, address in addresses.items() if address not in taken}
+
+
+async def _wait_reason(collector: Collector) -> str:
+    """Any token may see it, as in the error of a request."""
+    if collector.is_remote or not collector.agent.options.is_server:
+        return ""
+    try:
+        status = await call_operator(collector.unfiltered, GetRaftStatus())
+    except NodeError:
+        return ""
+    return (status["failure"] or "") if status["state"] == "waiting" else ""
 
 
 async def _from_leader(

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from node.backend.protocol import access_settings
+from node.backend.protocol.consensus_rpcs import ServerState
 from node.backend.protocol.external_rpcs import NO_AGENT
 from node.backend.protocol.operator_rpcs import LinkStatus
 from node.backend.protocol.peering_rpcs import state_of
@@ -38,6 +39,7 @@ LAG_MS_MAX = 30_000
 """Replication counts as far behind above this lag."""
 GAP_REPORTED_S = 24 * 3600.0
 """How long a gap in the audit log is reported."""
+_RUNNING = "running"
 _WARNING_CODES = {
     "clock": codes.CLOCK_SKEW,
     pods.PODS_WARNING: instances.POD_CANNOT_JOIN,
@@ -117,19 +119,35 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
     yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
     for node, check in critical.items():
         if node in servers.former:
-            yield codes.SERVER_REMOVED(**as_reported(evidence, node, case))
+            state = _failed_state(evidence, node)
+            yield codes.SERVER_REMOVED(
+                state=state, **as_reported(evidence, node, Case.RUNNING if state == _RUNNING else case)
+            )
         elif node not in servers.names:
             agent_case = Case.KUBERNETES if evidence.is_kubernetes_node(node) else case
             yield codes.AGENT_DOWN(output=one_line(check.output), **as_reported(evidence, node, agent_case))
     yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
 
 
+def _failed_state(evidence: Evidence, node: str) -> str:
+    """Describe a server whose heartbeats have stopped. That alone does not prove that it is down."""
+    probe = next((probe for probe in evidence.failed_servers if probe.node == node), None)
+    if probe is None or probe.is_port_closed or node in evidence.down_reports:
+        return "down"
+    if probe.state is ServerState.UNREACHABLE:
+        return "unreachable (off, paused, or behind a broken or very slow link)"
+    return _RUNNING
+
+
 def _server_state(evidence: Evidence, node: str, case: Case) -> dict[str, Any]:
     """Return the arguments that describe a server which does not respond to the leader."""
     address = evidence.consensus.unreachable.get(node)
+    state = _failed_state(evidence, node)
+    if address is None and state == _RUNNING:
+        address = next(probe.address for probe in evidence.failed_servers if probe.node == node)
     if address is None or node in evidence.down_reports:
         is_down = node in evidence.liveness.failed or node in evidence.down_reports
-        return {"state": "down" if is_down else "not responding to the leader", **as_reported(evidence, node, case)}
+        return {"state": state if is_down else "not responding to the leader", **as_reported(evidence, node, case)}
     state = f"running, but the leader cannot reach it at {address}"
     return {"state": state, "address": address, **as_reported(evidence, node, Case.PORT)}
 

@@ -76,6 +76,8 @@ def missing_leader(evidence: Evidence) -> Iterator[Finding]:
     elif empty and voting:  # otherwise they may be about to bootstrap
         case = Case.NO_DATA
     probes = "".join(map(quote, reports))
+    if evidence.wait_reason:
+        probes += f". {evidence.node} is waiting: {evidence.wait_reason}"
     if empty:
         probes += f". Running without Raft data: {join_names(empty)}"
     probes += _probe_errors(evidence, except_for=[report.node for report in reports])

@@ -38,6 +38,9 @@ _CONDITION_CODES = {
     reasons.DNS_BLOCKED: codes.DNS_BLOCKED,
     reasons.NAME_TAKEN: codes.NAME_TAKEN,
     reasons.BACKUP_FAILING: codes.BACKUP_FAILING,
+    reasons.BACKUPS_MISSING: codes.BACKUPS_MISSING,
+    reasons.AGENT_STUCK: codes.AGENT_STUCK,
+    reasons.PROXY_STUCK: codes.PROXY_STUCK,
 }
 
 

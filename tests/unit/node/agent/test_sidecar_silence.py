@@ -6,7 +6,7 @@ import asyncio
 import json
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -78,7 +78,14 @@ async def test_a_sidecar_reports_whether_its_configuration_is_current(tmp_path: 
         await node.put("/v1/connect/intentions/exact?source=a&destination=echo-server", {"Action": "allow"})
         await line("Intentions")
         assert configuration() == "old"
-        assert await applied() == "present"
+        assert not node.agent.mesh_reports.report().processes
+        with patch("node.agent.streams.traffic.STUCK_AFTER_S", 0):
+            await asyncio.sleep(0.002)  # the loop's clock counts milliseconds
+            await node.put(f"/v1/agent/connect/answer/{SIDECAR}", {}, headers={"X-Lictor-Pid": "7"})
+            (stuck,) = node.agent.mesh_reports.report().processes
+            assert (stuck.service, stuck.conditions[0].reason) == ("echo-server", "proxy-stuck")
+            assert await applied() == "present"
+            assert not node.agent.mesh_reports.report().processes
         stream.close()
 
 

@@ -113,6 +113,9 @@ def test_an_older_agent_without_descriptors_is_recognized_by_its_check():
         ("name-taken", "node-name-taken"),
         ("setup-unfinished", "setup-unfinished"),
         ("backup-failing", "backup-failing"),
+        ("backups-missing", "backups-missing"),
+        ("agent-stuck", "agent-stuck"),
+        ("proxy-stuck", "proxy-stuck"),
         ("raft-data-lost", "next-start-fails"),
     ],
 )

@@ -1,0 +1,1 @@
+"""Agents and their clients during and after outages of the servers."""

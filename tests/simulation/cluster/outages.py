@@ -1,0 +1,119 @@
+"""What waiting clients and the operator see while servers or hosts are away."""
+
+from __future__ import annotations
+
+import shutil
+from functools import partial
+
+from tests.simulation.cluster import checks, faults
+from tests.simulation.cluster.hosts import AGENT, Failed, Host
+from tests.simulation.cluster.verdict import Invariant, eventually, require, violate
+from tests.simulation.cluster.world import World
+from tests.simulation.system.kernel import KERNEL, Thread, sleep
+
+OUTAGE_S = 40.0
+HOLDER_S = 10.0
+RESUME_S = 3.0
+WATCHES = (
+    *("kv/plain/key?", "kv/plain/key?consistent", "kv/plain/key?stale", "kv/plain/?recurse", "kv/plain/?keys"),
+    *("health/service/later?", "catalog/service/later?consistent", "catalog/services?", "event/list?"),
+)
+LOCKS = ("kv/locks/key?", "kv/locks/key?consistent", "kv/locks/?recurse&consistent")
+
+
+class _Watch:
+    """Follows a query until it gets another result, or an error."""
+
+    def __init__(self, host: Host, path: str, delay_s: float = 0.0) -> None:
+        self.name = f"{path} on {host.name}"
+        self.outcome = "waiting"
+        Thread(KERNEL.process, partial(self._run, host, path, delay_s, *host.watch(path, 0)))
+
+    def _run(self, host: Host, path: str, delay_s: float, index: int, first: object) -> None:
+        sleep(delay_s)
+        rows = first
+        try:
+            while rows == first:
+                index, rows = host.watch(path, index)
+            self.outcome = "changed"
+        except Failed as error:
+            self.outcome = str(error)
+
+
+def _require_all(watches: list[_Watch], outcome: str) -> None:
+    for watch in watches:
+        require(outcome in watch.outcome, f"expected {outcome!r} for {watch.name}, not: {watch.outcome}")
+
+
+def wait_without_quorum(world: World, target: Host) -> None:
+    """Watches keep waiting, also those that begin in the outage. Holders of locks get the status that they retry."""
+    sleep(checks.DETECTION_S)  # for this step's chores
+    lost = [host for host in world.servers if host is not target]
+    hosts = [host for host in world.hosts if host not in lost]
+    session = target.put("session/create", {"NodeChecks": []})["ID"]
+    target.put(f"kv/locks/key?acquire={session}")
+    target.put("kv/plain/key", 1)
+    sleep(1)
+    watches = [_Watch(host, path, delay_s) for host in hosts for path in WATCHES for delay_s in (0, OUTAGE_S / 2)]
+    holders = [_Watch(host, path) for host in hosts for path in LOCKS]
+    sleep(1)
+    for host in lost:
+        world.inject(faults.power_loss, host, duration_s=None)
+    sleep(HOLDER_S)
+    eventually(Invariant.HOLDER, partial(_require_all, holders, "returns 500"), 0)
+    sleep(OUTAGE_S - HOLDER_S)
+    eventually(Invariant.WATCH, partial(_require_all, watches, "waiting"), 0)
+    world.heal()
+    for host in hosts:
+        world.insist(partial(host.put, "kv/plain/other", 1))
+    target.put("kv/plain/key", 2)
+    target.put("event/fire/later")
+    target.put("catalog/register", {"Node": "external", "Address": "10.0.9.9", "Service": {"Service": "later"}})
+    eventually(Invariant.WATCH, partial(_require_all, watches, "changed"), RESUME_S)
+    target.put("catalog/deregister", {"Node": "external"})
+
+
+def _require_status(observer: Host, words: str) -> None:
+    process = observer.execute(["status"])
+    text = process.stdout.getvalue() + process.stderr.getvalue()
+    require(words in text, f"status does not say {words!r}:\n{text}")
+
+
+def remove_running_server(world: World, host: Host) -> None:
+    """Status calls a server down only if it knows that."""
+    observer = world.a_server(besides=host)
+
+    def await_state(state: str) -> None:
+        eventually(Invariant.ALARM, partial(_require_status, observer, f"server {host.name} is {state}"))
+
+    world.inject(faults.isolation, host, duration_s=None)
+    await_state("unreachable")
+    checks.check_convergence(world)
+    with world.traffic.suspended():
+        observer.run(f"operator raft remove-peer -id {host.name}")
+        await_state("running and is not a Raft peer")
+        service = host.services.disable(AGENT)
+        await_state("down and is not a Raft peer")
+        host.services.enable(AGENT, service)
+        checks.check_convergence(world)
+
+
+def set_up_without_data(world: World, host: Host) -> None:
+    """On the only server, ``setup server`` and ``status`` give the agent's own reason."""
+    data = host.directory / "data"
+    with world.traffic.suspended():
+        service = host.services.disable(AGENT)
+        kept = data.rename(data.with_name("kept"))
+        started_at = KERNEL.now
+        error = host.execute(["setup", "server"]).stderr.getvalue()
+        if "raft new-cluster" not in error or KERNEL.now > started_at + checks.DETECTION_S:
+            violate(Invariant.ALARM, f"after {KERNEL.now - started_at:.0f} s, setup says: {error}")
+        eventually(Invariant.ALARM, partial(_require_status, host, "raft new-cluster"))
+        host.services.disable(AGENT)
+        shutil.rmtree(data)
+        kept.rename(data)
+        host.services.enable(AGENT, service)
+        checks.check_convergence(world)
+
+
+STEPS = (wait_without_quorum, remove_running_server, set_up_without_data)
