@@ -1,6 +1,8 @@
 """The Raft core, without I/O: it consumes messages and ticks, and produces what to persist, send and apply.
 
 core        one server's Raft state and its interface (:mod:`raftstate.raft.core`); :mod:`raftstate.replica` drives it
+guard       code that drops, trims or delays a message that pysyncobj would mishandle. pysyncobj makes the decisions
+            (:mod:`raftstate.raft.pysyncobj_adapter`)
 term        a numbered period with at most one leader, which a majority elects (:mod:`raftstate.raft.election`)
 pre-vote    a trial election that changes no term, so that a server that was cut off deposes nobody
 stickiness  a voter's promise to support no other candidate for one election timeout after it has heard from a leader

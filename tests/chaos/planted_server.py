@@ -10,6 +10,8 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import raftstate.storage.disk
@@ -111,6 +113,17 @@ def apply_remote_writes_locally() -> None:
     RemoteBackend.apply = apply  # type: ignore[method-assign]
 
 
+def break_pysyncobj(bug: str) -> None:
+    """Disable one of the library's decisions."""
+    sys.path.append(str(Path(__file__).parents[2]))
+    from tests.support.raft import broken_lines
+
+    getattr(broken_lines, bug).plant()
+
+
+LIBRARY_BUGS = {
+    bug: partial(break_pysyncobj, bug) for bug in ("COUNTS_NO_VOTE", "APPENDS_NOTHING", "COMMITS_NOTHING")
+}
 WRONG_DATACENTER = "apply remote writes locally"
 FEDERATION_BUGS = {WRONG_DATACENTER: apply_remote_writes_locally}
 BUGS: dict[str, Callable[[], None]] = {
@@ -140,7 +153,7 @@ def main(arguments: list[str]) -> int:
         sync_beside(self, fd, done)
 
     DiskAio.sync = written_and_synced  # type: ignore[method-assign]
-    (BUGS | FEDERATION_BUGS)[arguments[0]]()
+    (BUGS | FEDERATION_BUGS | LIBRARY_BUGS)[arguments[0]]()
     return lictor(arguments[1:])
 
 

@@ -18,6 +18,7 @@ CONFIG = RaftConfig(heartbeat_s=0.1, election_timeout_min_s=0.5, election_timeou
 
 
 THREE = Members.of(Member(name, name) for name in ("a", "b", "c"))
+FIVE = Members.of(Member(name, name) for name in "abcde")
 
 
 class Lone:

@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftstate.errors import MembershipRefused, NotLeader, StateDiverged, TooBusy
+from raftstate.errors import MembershipRefused, NotLeader, TooBusy
 from raftstate.raft.core import Member, Members
-from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -27,23 +26,9 @@ from raftstate.raft.messages import (
     decode_message,
     encode_message,
 )
-from raftstate.raft.pysyncobj_adapter import NO_OP
 from raftstate.replica.read_barriers import contact_ms
 from tests.support.raft.memory import MemoryLog
 from tests.unit.raftstate.raft.support_core import CONFIG, THREE, Lone, entries
-
-FIVE = Members.of(Member(name, name) for name in ("a", "b", "c", "d", "e"))
-
-
-def test_an_overlapping_append_truncates_nothing_that_matches() -> None:
-    node = Lone()
-    node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1, 1, 1)))
-    assert node.core.last_index == 4
-    # A delayed duplicate of the first part arrives.
-    node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
-    assert node.core.last_index == 4
-    replies = [message for _, message in node.sent(AppendReply)]
-    assert [reply.match for reply in replies] == [4, 2]
 
 
 def test_only_conflicting_entries_are_removed() -> None:
@@ -53,35 +38,12 @@ def test_only_conflicting_entries_are_removed() -> None:
     assert [node.core.term_at(index) for index in range(2, 5)] == [1, 2, None]
 
 
-def test_committed_entries_are_never_removed() -> None:
-    node = Lone()
-    node.core.receive("b", AppendEntries(1, 1, 0, 3, 0, entries(1, 1)))
-    node.out()
-    with pytest.raises(StateDiverged, match="index 3, which is committed here"):
-        node.core.receive("c", AppendEntries(2, 1, 0, 3, 0, entries(1, 2)))
-
-
 def test_commit_stays_within_what_is_known_to_match() -> None:
     node = Lone()
     node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1, 1, 1)))
     # A new leader whose log may differ behind index 2 has committed up to 4.
     node.core.receive("c", AppendEntries(2, 2, 1, 4, 0))
     assert node.core.commit == 2
-
-
-def test_a_stale_acknowledgement_from_an_older_term_is_ignored() -> None:
-    node = Lone()
-    node.lead()
-    first_term = node.core.term
-    node.core.propose(b"w", lambda _value, _error: None)
-    index = node.core.last_index
-    node.sync()
-    # It loses the lead and wins it again; the old acknowledgement was under way all that time.
-    node.core.receive("c", AppendReply(first_term + 1, 0, False, 0))
-    assert not node.core.is_leader
-    node.lead()
-    node.core.receive("b", AppendReply(first_term, 0, True, index))
-    assert node.core.commit < index
 
 
 @pytest.mark.parametrize(
@@ -110,36 +72,6 @@ def test_the_reply_to_a_message_of_the_leaders_older_term_confirms_no_read(late:
     assert reads == [leader.core.commit]
 
 
-def test_a_duplicated_vote_is_one_vote() -> None:
-    node = Lone(FIVE)
-    node.now += 2
-    node.core.tick()
-    node.core.tick()
-    for voter in ("b", "c"):
-        node.core.receive(voter, PreVoteReply(1, True))
-    node.out()
-    node.sync()
-    for _ in range(3):
-        node.core.receive("b", VoteReply(1, True))
-    assert not node.core.is_leader
-    node.core.receive("c", VoteReply(1, True))
-    assert node.core.is_leader
-
-
-def test_a_stale_leader_is_told_of_the_higher_term() -> None:
-    node = Lone()
-    node.core.receive("b", Heartbeat(5, 0, 1))
-    node.out()
-    node.core.receive("c", AppendEntries(3, 1, 0, 0, 0))
-    node.core.receive("c", Heartbeat(3, 0, 1))
-    assert [(peer, message.term) for peer, message in node.out()] == [("c", 5), ("c", 5)]
-    leader = Lone()
-    leader.lead()
-    leader.core.receive("b", HeartbeatReply(9, 0))
-    assert not leader.core.is_leader
-    assert leader.core.term == 9
-
-
 def test_a_returning_server_deposes_no_one() -> None:
     """Cut off for long, it asks first, so neither its own term nor anyone's has grown."""
     node = Lone()
@@ -149,20 +81,6 @@ def test_a_returning_server_deposes_no_one() -> None:
         node.core.tick()
     assert node.core.term == term
     assert {type(message) for _, message in node.out()} == {PreVote}
-
-
-def test_a_voter_with_a_live_leader_supports_no_other_candidate() -> None:
-    node = Lone()
-    node.core.receive("b", Heartbeat(1, 0, 1))
-    node.out()
-    node.now += CONFIG.election_timeout_min_s - 0.01
-    node.core.receive("c", PreVote(2, 9, 1))
-    node.core.receive("c", RequestVote(2, 9, 1))
-    assert node.out() == []
-    assert node.core.term == 1
-    # A transfer is the leader's own wish.
-    node.core.receive("c", RequestVote(2, 9, 1, True))
-    assert node.out() == [("c", VoteReply(2, True))]
 
 
 def test_a_restarted_server_keeps_the_promise_it_may_have_given() -> None:
@@ -241,54 +159,6 @@ def test_a_leader_knows_whose_connection_broke_until_they_answer() -> None:
     assert (node.core.disconnected(), node.core.last_contact_s()["c"]) == (frozenset(), 0.0)
 
 
-def test_nothing_counts_before_it_is_synced() -> None:
-    node = Lone(Members.of([Member("a", "a")]))
-    node.core.tick()
-    node.out()
-    assert not node.core.is_leader, "its own vote is not on disk yet"
-    node.sync()
-    assert node.core.is_leader
-    node.sync()
-    done: list[Any] = []
-    node.core.propose(b"w", lambda value, error: done.append(value))
-    node.out()
-    assert done == []
-    node.sync()
-    node.out()
-    assert done == [b"w"]
-
-
-def test_only_messages_that_make_promises_wait_for_the_sync() -> None:
-    node = Lone()
-    node.core.receive("b", Heartbeat(1, 0, 1))
-    node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
-    box = node.core.take_outbox()
-    assert [type(message) for _, message in box.after_sync] == [AppendReply]
-    assert [type(message) for _, message in box.immediate] == [HeartbeatReply]
-    node.now += 5
-    node.core.receive("c", RequestVote(2, 9, 9))
-    assert [type(message) for _, message in node.core.take_outbox().after_sync] == [VoteReply]
-
-
-def test_an_older_terms_entry_is_not_committed_by_counting() -> None:
-    """Figure 8 of the paper."""
-    log = MemoryLog()
-    log.add(NO_OP, 0, 0)
-    log.add(NO_OP, 1, 0)
-    log.setCurrentTerm(3, None)
-    node = Lone(log=log)
-    node.core.receive("b", AppendEntries(3, 1, 0, 0, 0, entries(2)))
-    node.core.memberships = LogSetting(0, THREE)
-    node.out()
-    node.sync()
-    node.lead()
-    noop = node.core.last_index
-    node.core.receive("b", AppendReply(node.core.term, 0, True, noop - 1))
-    assert node.core.commit == 0
-    node.core.receive("b", AppendReply(node.core.term, 0, True, noop))
-    assert node.core.commit == noop
-
-
 def test_reads_wait_for_the_leaders_own_entry_and_a_later_heartbeat_round() -> None:
     node = Lone()
     node.lead()
@@ -334,16 +204,6 @@ def test_a_truncated_membership_change_no_longer_applies() -> None:
     assert node.core.members.get("d") is not None
     node.core.receive("c", AppendEntries(9, committed, node.core.term, 0, 0, entries(9)))
     assert node.core.members == THREE
-
-
-def test_a_server_that_knows_no_membership_votes_for_no_one() -> None:
-    """It may be one that lost its disk, and with it the vote it gave."""
-    node = Lone(Members())
-    node.core.receive("b", PreVote(1, 9, 9))
-    node.core.receive("b", RequestVote(1, 9, 9))
-    node.now += 10
-    node.core.tick()
-    assert node.out() == []
 
 
 @pytest.mark.parametrize(
