@@ -48,3 +48,22 @@ async def test_an_instance_that_accepts_no_streams_does_not_get_a_link_per_reque
     stream.peer.write(frame(4, 0, 0, struct.pack(">HL", 3, 1)))
     assert pool.ready(instance) is not None
     assert len(session.core.streams) == 1
+
+
+async def test_a_request_that_has_waited_for_a_paused_session_reuses_its_connection() -> None:
+    identity = Identity("db", "db-1", "", "domain", "dc1")
+    session = MuxSession(identity=identity, name="db", acceptor=None, on_lost=nothing_lost)
+
+    class Resuming(Cluster):
+        async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession:
+            session.is_stalled = False
+            return session
+
+    balancer = Balancer(random.random)
+    balancer.update([Endpoint("n", "127.0.0.1", 20000, "db", "db-1")])
+    (instance,) = balancer.instances.values()
+    pool = Http2Pool(Resuming("db", Tasks("test"), MemoryBudget()))
+    connection = pool.open(session, instance)
+    session.is_stalled = True
+    assert await pool.connect(instance) is connection
+    assert len(session.core.streams) == 1
