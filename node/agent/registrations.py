@@ -119,7 +119,8 @@ class Registrations:
     async def _register(self, definition: ServiceDefinition, replace_checks: bool) -> None:
         self._require_valid(definition)
         service_id = definition.service_id()
-        sidecar = sidecar_of(definition, self._sidecar_port(service_id), self._options.address)
+        has_sidecar = definition.connect is not None and definition.connect.sidecar_service is not None
+        sidecar = sidecar_of(definition, self._sidecar_port(service_id) if has_sidecar else 0, self._options.address)
         if sidecar is not None:
             self._require_valid(sidecar)
         reserved_port = sidecar.port if sidecar is not None else 0

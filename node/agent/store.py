@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import ClassVar, NamedTuple, TypeVar
 
 import msgspec
 
 from node.agent.local import NO_ORIGIN, SidecarOrigin
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
-from node.host.files import Unreadable, file_name, read_json_file, remove, write_private
+from node.host.files import Unreadable, Unwritable, file_name, read_json_file, write_private_together
 
 T = TypeVar("T", "SavedService", "SavedCheck")
 
@@ -39,12 +39,23 @@ class SavedCheck(msgspec.Struct, frozen=True):
     check: CheckDefinition
 
 
+class _Group(NamedTuple):
+    """Changes that are written together."""
+
+    files: list[tuple[Path, bytes | None]]
+    errors: asyncio.Task[list[Unwritable | None]]
+
+
 class AgentStore:
-    """Files below ``directory``. Writes run in a thread, one at a time, in the order of the calls."""
+    """Files below ``directory``. Writes run in a thread, in the order of the calls.
+
+    The changes that arrive during a write form the next group. They share a sync of their directory.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._lock = asyncio.Lock()
+        self._next_group: _Group | None = None
 
     def load(self) -> tuple[list[SavedService], list[SavedCheck]]:
         """Return the saved registrations; see `read_json_file`.
@@ -55,16 +66,30 @@ class AgentStore:
 
     async def save(self, id: str, saved: SavedService | SavedCheck) -> None:
         """Save a registration, and return once the write is durable. Raises Unwritable."""
-        async with self._lock:
-            await asyncio.to_thread(write_private, self._file(type(saved), id), msgspec.json.encode(saved))
+        await self._change(self._file(type(saved), id), msgspec.json.encode(saved))
 
     async def forget(self, kind: type[SavedService | SavedCheck], id: str) -> None:
         """Delete a registration's file, and return once the deletion is durable."""
+        await self._change(self._file(kind, id), None)
+
+    async def _change(self, path: Path, data: bytes | None) -> None:
+        if self._next_group is None:
+            files: list[tuple[Path, bytes | None]] = []
+            self._next_group = _Group(files, asyncio.create_task(self._write(files)))
+        group = self._next_group
+        place = len(group.files)
+        group.files.append((path, data))
+        errors = await asyncio.shield(group.errors)
+        if (error := errors[place]) is not None:
+            raise error
+
+    async def _write(self, files: list[tuple[Path, bytes | None]]) -> list[Unwritable | None]:
         async with self._lock:
-            await asyncio.to_thread(remove, self._file(kind, id))
+            self._next_group = None
+            return await asyncio.to_thread(write_private_together, files)
 
     def _file(self, kind: type[SavedService | SavedCheck], id: str) -> Path:
-        return self._directory / kind.folder / file_name(id)
+        return self._directory.joinpath(kind.folder, file_name(id))
 
     def _read(self, kind: type[T]) -> list[T]:
         directory = self._directory / kind.folder

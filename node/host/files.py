@@ -7,7 +7,9 @@ import hashlib
 import logging
 import os
 import secrets
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -76,6 +78,32 @@ def write_private(path: Path, data: bytes) -> None:
     _write(path, data, 0o600)
 
 
+def write_private_together(files: Sequence[tuple[Path, bytes | None]]) -> list[Unwritable | None]:
+    """Like `write_private` for each file in order, or `remove` for None, with one sync of each directory.
+
+    Returns each file's error.
+    """
+    errors = [_error_of(path, partial(_replace_or_unlink, path, data)) for path, data in files]
+    directories = filter(os.path.isdir, {path.parent for path, _ in files})
+    unsynced = {directory: _error_of(directory, partial(sync_directory, directory)) for directory in directories}
+    return [error or unsynced.get(path.parent) for (path, _), error in zip(files, errors, strict=True)]
+
+
+def _replace_or_unlink(path: Path, data: bytes | None) -> None:
+    if data is None:
+        path.unlink(missing_ok=True)
+    else:
+        _replace(path, data, 0o600)
+
+
+def _error_of(path: Path, change: Callable[[], None]) -> Unwritable | None:
+    try:
+        change()
+    except OSError as error:
+        return Unwritable(path, error)
+    return None
+
+
 def write_public(path: Path, data: bytes) -> None:
     """Like `write_private`, for a world-readable file."""
     _write(path, data, 0o644)
@@ -84,12 +112,14 @@ def write_public(path: Path, data: bytes) -> None:
 def _write(path: Path, data: bytes, mode: int) -> None:
     try:
         _replace(path, data, mode)
+        sync_directory(path.parent)
     except OSError as error:
         raise Unwritable(path, error) from None
 
 
 def _replace(path: Path, data: bytes, mode: int) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if not path.parent.is_dir():
+        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     temporary = path.with_name(f".new-{secrets.token_hex(8)}")
     try:
         with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
@@ -100,7 +130,6 @@ def _replace(path: Path, data: bytes, mode: int) -> None:
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
-    sync_directory(path.parent)
 
 
 def remove(path: Path) -> None:

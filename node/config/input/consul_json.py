@@ -205,6 +205,12 @@ def _nullable(hint: Any) -> bool:
     return hint is Any or hint is None or type(None) in get_args(hint)
 
 
+@lru_cache(maxsize=1024)
+def _shape(hint: Any) -> tuple[Any, tuple[Any, ...], bool]:
+    """Return a type's origin and arguments, and whether it is a struct."""
+    return get_origin(hint), get_args(hint), _is_struct(hint)
+
+
 def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """Rename keys and parse durations according to the type; mismatched values are left for msgspec to reject.
 
@@ -212,14 +218,13 @@ def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """
     if depth > _MAX_DEPTH:
         raise BadJson("nested too deeply")
-    origin = get_origin(hint)
-    arguments = get_args(hint)
+    origin, arguments, is_struct = _shape(hint)
     if origin is Annotated:
         return _normalize_value(value, hint.__metadata__)
     if origin in (types.UnionType, Union):
         inner = [argument for argument in arguments if argument not in (type(None), msgspec.UnsetType)]
         return value if value is None or len(inner) > 1 else _conform(value, inner[0], depth, problems)
-    if _is_struct(hint):
+    if is_struct:
         return _conform_struct(value, hint, depth, problems) if isinstance(value, dict) else value
     if origin in (list, tuple, set, frozenset) and isinstance(value, list):
         return [

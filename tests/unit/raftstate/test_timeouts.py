@@ -33,3 +33,19 @@ async def test_an_expiring_timeout_may_cancel_another_of_its_tick():
     timeouts.start("c", 1, expired.append)
     await asyncio.sleep(2)
     assert expired == ["c"]
+
+
+@in_virtual_time
+async def test_calls_that_follow_each_other_share_a_timer_and_leave_little():
+    loop = asyncio.get_running_loop()
+    timeouts, expired, timers = Timeouts(loop), [], set()
+    timeouts.start("long", 100, expired.append)
+    for call in range(200):
+        timeouts.start(call, 10, expired.append)
+        timers.add(timeouts._timer)
+        await asyncio.sleep(TICK_S)
+        timeouts.cancel(call)
+    assert len(timers) < 10
+    assert len(timeouts._order) < 40
+    await asyncio.sleep(100)
+    assert expired == ["long"]

@@ -151,7 +151,7 @@ class CheckOp(Wire, frozen=True):
 class Operation(Wire, frozen=True):
     """One operation. Exactly one field must be set."""
 
-    kv: KVOp | None = None
+    kv: KVOp | None = msgspec.field(default=None, name="KV")
     node: NodeOp | None = None
     service: ServiceOp | None = None
     check: CheckOp | None = None
