@@ -4,7 +4,6 @@ of getting "connection refused"."""
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import time
 from collections.abc import Sequence
@@ -146,7 +145,7 @@ async def new_listening_sockets(hosts: str | Sequence[str], port: int) -> list[s
     """Listen on all addresses of these hosts, except in families that this machine lacks. Raises OSError."""
     loop = asyncio.get_running_loop()
     with closing(await loop.create_server(asyncio.Protocol, hosts, port, start_serving=False)) as unstarted:
-        sockets = [socket.socket(fileno=os.dup(sock.fileno())) for sock in unstarted.sockets]
+        sockets = [sock.dup() for sock in unstarted.sockets]
     for sock in sockets:
         sock.listen(BACKLOG)
     return sockets
