@@ -252,7 +252,7 @@ def test_an_app_that_gives_up_on_a_hang_closes_the_upstream(relay):
 @pytest.mark.parametrize(
     ("request_bytes", "reply", "reason"),
     [
-        (b"\x16\x03\x01\x00\x05\x01....", b"\x16\x03\x03", "ssl_disabled=True"),
+        (b"\x16\x03\x01\x00\x05\x01....", b"\x16\x03\x03", "turn TLS off"),
         (b"\0\0\0\x08\x04\xd2\x16\x2f", b"S", "sslmode=disable"),
         (b"GET / HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", b"HTTP/1.1 101 OK\r\n\r\n\x81\x00", "upgrade"),
         (b"GET / HTTP/1.1\r\n\r\n", b"nonsense\r\n\r\n", "parsed"),
@@ -281,15 +281,63 @@ def test_an_unknown_protocol_has_requests_and_replies(relay):
         upstream.sendall(b"2\n")
         assert is_reset(app)
     assert names(recording) == ["incr a #1", "incr a #2"]
+    assert not recording.calls[0].is_understood
+
+
+def packet(number, body):
+    return len(body).to_bytes(3, "little") + bytes([number]) + body
+
+
+MYSQL_OK = b"\0\0\0\2\0\0\0"
+
+
+@contextmanager
+def mysql_connection(relay):
+    with connection(relay) as (app, upstream):
+        passes(upstream, app, packet(0, b"\x0a8.4.0\0"))
+        passes(app, upstream, packet(1, b"\1\2\0\0" + bytes(28) + b"shop\0\0"))
+        passes(upstream, app, packet(2, MYSQL_OK))
+        yield app, upstream
 
 
 def test_a_mysql_query_is_named_by_its_text(relay):
-    recording = inject(relay, "request: reset")
-    with connection(relay) as (app, upstream):
-        passes(upstream, app, b"greeting")
-        app.sendall(b"\x12\0\0\0\3SELECT 7 FROM one")
+    recording = inject(relay, "request #2: reset")
+    with mysql_connection(relay) as (app, _):
+        app.sendall(packet(0, b"\3SELECT 7 FROM one"))
         assert is_reset(app)
-    assert names(recording) == ["SELECT ? FROM one #1"]
+    assert names(recording) == ["request #1", "SELECT ? FROM one #1"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "result"),
+    [
+        ([MYSQL_OK], ("ok", Status.SUCCEEDED)),
+        ([b"\xff\x7a\x04#42S02no such table"], ("error 1146", Status.FAILED)),
+        ([b"\xff\x26\x04#23000duplicate"], ("error 1062", Status.REJECTED)),
+        ([b"\1", b"\3def", b"\1a", b"\xff\x25\x05#70100interrupted"], ("error 1317", Status.FAILED)),
+        ([b"\1", b"\3def", *[b"\1\xff"] * 253, b"\xfe\0\0\2\0"], ("ok", Status.SUCCEEDED)),
+    ],
+)
+def test_the_errors_of_mysql_are_read(relay, reply, result):
+    recording = relay.start(())
+    with mysql_connection(relay) as (app, upstream):
+        for _ in range(2):
+            passes(app, upstream, packet(0, b"\3SELECT a FROM t"))
+            passes(upstream, app, b"".join(packet(n % 256, body) for n, body in enumerate(reply, 1)))
+    assert results(recording)[1:] == [result, result]
+
+
+def test_a_prepared_statement_of_mysql_has_its_text_and_its_close_is_no_call(relay):
+    recording = inject(relay, "COMMIT: lost reply")
+    with mysql_connection(relay) as (app, upstream):
+        passes(app, upstream, packet(0, b"\x16DELETE FROM t"))
+        passes(upstream, app, packet(1, b"\0\7\0\0\0" + bytes(7)))
+        passes(app, upstream, packet(0, b"\x17\7\0\0\0\0\1\0\0\0"))
+        passes(upstream, app, packet(1, MYSQL_OK))
+        passes(app, upstream, packet(0, b"\x19\7\0\0\0") + packet(0, b"\3COMMIT"))
+        upstream.sendall(packet(1, MYSQL_OK))
+        assert is_reset(app)
+    assert names(recording)[1:] == ["PREPARE DELETE FROM t #1", "DELETE FROM t #1", "COMMIT #1"]
 
 
 def command(*words):
@@ -417,6 +465,13 @@ def test_postgres_faults(relay, tmp_path):
                 copy.write_row(["copied"])
         with psycopg.connect(address) as db:
             assert db.execute("SELECT count(*) FROM orders").fetchone() == (3,)
+        for kind in ("cut reply", "lost reply"):
+            recording = inject(relay, f"SELECT: {kind}")
+            with closing(psycopg.connect(address)) as db, pytest.raises(psycopg.OperationalError), db.pipeline():  # noqa: PT012
+                db.execute("INSERT INTO orders VALUES ('in a pipeline')")
+                db.execute("SELECT * FROM orders").fetchall()  # with a Flush, and no Sync
+                pytest.fail("the app has got the whole reply")
+            assert not recording.unreached
 
 
 @pytest.mark.external

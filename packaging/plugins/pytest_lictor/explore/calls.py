@@ -69,6 +69,8 @@ class RecordedCall:
     has_reply: bool = False
     has_body: bool = False
     """Whether the reply has something to cut."""
+    is_understood: bool = True
+    """Whether the relay can tell its reply from an error."""
     effect: Effect | None = None
     """The fault that is planned for it."""
     is_affected: bool = False

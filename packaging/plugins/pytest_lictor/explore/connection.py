@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
-from pytest_lictor.explore.protocols import http1, postgres, redis
+from pytest_lictor.explore.protocols import http1, mysql, postgres, redis
 from pytest_lictor.explore.protocols.base import Begin, Close, Protocol, Reset
 from pytest_lictor.explore.protocols.pipe import Opaque, Pipe
 from pytest_lictor.explore.protocols.tcp import Tcp
@@ -120,6 +120,8 @@ class Connection:
                 await asyncio.wait([request])
         finally:
             await _cancel(request, greeting)
+        if not (greeting.cancelled() or greeting.exception()) and mysql.GREETING.match(greeting.result()):
+            return mysql.Mysql
         if request.cancelled() or request.exception():
             return Tcp
         return protocol_of(request.result())

@@ -51,6 +51,7 @@ def gaps_of(search: Search, unexplored: Unexplored) -> Iterator[Gap]:
         Gap("Not explored, because only the first run made the call", first_only, True),
         Gap("Not explored, because the call always failed", list(map(str, search.baseline.unanswered)), True),
         Gap("No call succeeded in the clean runs", _only_rejected(search), True),
+        Gap("The replies may be errors, because their protocol is unknown", _not_understood(search), True),
         *background_gaps(search),
         Gap("Not reached, because the calls differ between runs", _texts(search.unreached), True),
         Gap("No call can have this fault", _unusable_effects(search), True),
@@ -107,6 +108,15 @@ def _only_rejected(search: Search) -> list[str]:
     working = {call.edge for call in calls if call.status is Status.SUCCEEDED}
     rejected = {call.edge: call.result for call in calls if call.status is Status.REJECTED}
     return [f"{edge}: {result}" for edge, result in rejected.items() if edge not in working]
+
+
+def _not_understood(search: Search) -> list[str]:
+    calls = [
+        *(call for _, call in search.baseline.all),
+        *(call for trial in search.trials for call in trial.calls.values()),
+    ]
+    edges = (call.edge for call in calls if not call.is_understood and call.edge.caller != TEST)
+    return list(map(str, dict.fromkeys(edges)))
 
 
 def _unusable_effects(search: Search) -> list[str]:

@@ -103,6 +103,15 @@ class Sequential(Protocol):
         """The calls that the next reply belongs to."""
         return self._awaited[0] if self._awaited else []
 
+    @property
+    def answered_calls(self) -> list[RecordedCall]:
+        """The calls whose faults apply to the next part of a reply."""
+        return self.oldest_calls
+
+    async def read_held_reply(self) -> bool:
+        """Like `read_reply`, but return whether the reply to the `answered_calls` is complete."""
+        return await self.read_reply()
+
     def expect_reply(self, *calls: RecordedCall) -> None:
         """Call this before forwarding a request."""
         self._awaited.append(list(calls))
@@ -135,7 +144,7 @@ class Sequential(Protocol):
     async def relay_replies(self) -> None:
         while True:
             start = await self.replies.peek()
-            victims = [call for call in self.oldest_calls if call.kind and call.kind.reaches_upstream]
+            victims = [call for call in self.answered_calls if call.kind and call.kind.reaches_upstream]
             if victims and not start.startswith(self.PROMPTS):
                 await self._break_reply(victims[0])
             if await self.read_reply() and self._awaited:
@@ -148,7 +157,7 @@ class Sequential(Protocol):
         """Lose or cut a reply. One that has nothing to cut is lost, and that does not count as the fault."""
         if call.kind is Kind.LOST_REPLY:
             call.affect()
-        await self.hold_reply(self.read_reply)
+        await self.hold_reply(self.read_held_reply)
         if call.kind is Kind.CUT_REPLY and call.has_body:
             call.affect()
             await self.replies.send(self.first_half(bytes(self.replies.dropped)))

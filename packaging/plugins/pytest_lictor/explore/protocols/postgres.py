@@ -7,7 +7,8 @@ connection. For a chosen error, the server gets a request that it must reject, a
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 
 from pytest_lictor.explore.calls import Operation, RecordedCall, Status
 from pytest_lictor.explore.effects import Codes, Kind
@@ -19,6 +20,7 @@ START = re.compile(rb"\x00\x00..(\x00\x03\x00.|\x04\xd2\x16[\x2e-\x30])", re.DOT
 _ENCRYPTION_REQUESTS = (b"\x04\xd2\x16\x2f", b"\x04\xd2\x16\x30")
 _NOT_CALLS = ("", "DEALLOCATE")
 """Drivers send them in some runs, to test a connection or to manage their prepared statements."""
+_ENDS_OF_EXECUTE = (b"C", b"I", b"s")  # CommandComplete, EmptyQueryResponse and PortalSuspended
 _NEVER_REJECTED = ("ABORT", "BEGIN", "ROLLBACK", "START")
 _COMMITS = ("COMMIT", "END")
 _REJECTIONS = ("22", "23", "40", "55", "P0")
@@ -74,6 +76,27 @@ class Postgres(Sequential):
         self._portals: dict[bytes, Operation | None] = {}
         self._has_error = False
         """Whether the current reply has one."""
+        self._steps: deque[tuple[bytes, list[RecordedCall]]] = deque([(b"S", [])])
+        """The tag and the call of each unanswered Execute, Query, Sync and FunctionCall. The login is like a Sync.
+
+        In a pipeline, an Execute gets its reply before the app sends the Sync.
+        """
+
+    @property
+    def answered_calls(self) -> list[RecordedCall]:
+        return self._steps[0][1] if self._steps else []
+
+    @property
+    def open_calls(self) -> Iterable[RecordedCall]:
+        return [call for _, calls in self._steps for call in calls]
+
+    async def read_held_reply(self) -> bool:
+        """If a Sync follows the call, wait for that too, because it commits."""
+        step = self._steps[0]
+        if await self.read_reply():
+            return True
+        has_ended = self._has_error or not self._steps or self._steps[0] is not step
+        return has_ended and all(tag == b"E" for tag, _ in self._steps)
 
     async def relay_requests(self) -> None:
         while await _read_body(self.requests) in _ENCRYPTION_REQUESTS:
@@ -88,6 +111,8 @@ class Postgres(Sequential):
             if operation := self._executed(tag, await _read_body(self.requests)):
                 calls.append(await self.start_call(operation))
                 replacement = await self._inject_error(tag, calls[-1])
+            if tag in (b"E", b"Q", b"S", b"F"):
+                self._steps.append((tag, calls[-1:] if operation else []))
             if tag in (b"Q", b"S", b"F"):  # Query, Sync and FunctionCall each lead to one ReadyForQuery
                 self.expect_reply(*calls)
                 rollback = _message(b"Q", b"ROLLBACK\0") if _has_rejected_commit(calls) else b""
@@ -142,8 +167,14 @@ class Postgres(Sequential):
         if tag == b"E":
             await self._relay_error(body)
         elif tag in (b"D", b"d") and not self._has_error:  # a row, of a query or of COPY
-            self.record_reply(Status.SUCCEEDED, "ok", has_body=True)
+            for call in self.answered_calls:
+                call.reply(Status.SUCCEEDED, "ok")
+                call.has_body = True
+        elif tag in _ENDS_OF_EXECUTE and self._steps and self._steps[0][0] == b"E":
+            for call in self._steps.popleft()[1]:
+                call.reply(Status.SUCCEEDED, "ok")
         elif tag == b"Z":
+            self._end_steps()
             if _has_rejected_commit(self.oldest_calls):
                 await self._skip_to_end_of_rollback()
             if not self._has_error:
@@ -151,11 +182,23 @@ class Postgres(Sequential):
             self._has_error = False
         return tag == b"Z"
 
+    def _end_steps(self) -> None:
+        """Handle ReadyForQuery. After an error, the server has skipped the rest of the pipeline."""
+        while self._steps and self._steps[0][0] == b"E":
+            for call in self._steps.popleft()[1]:
+                if call.status is Status.PENDING:
+                    call.reply(Status.REJECTED, "skipped after an error")
+        if self._steps:
+            self._steps.popleft()
+
     async def _relay_error(self, body: bytes) -> None:
         self._has_error = True
         fields = {field[:1]: field[1:] for field in body.split(b"\0")}
         code = fields.get(b"C", b"").decode(errors="replace")
-        self.record_reply(Status.REJECTED if code.startswith(_REJECTIONS) else Status.FAILED, f"error {code}")
+        status = Status.REJECTED if code.startswith(_REJECTIONS) else Status.FAILED
+        self.record_reply(status, f"error {code}")
+        for call in self.answered_calls:
+            call.reply(status, f"error {code}")
         marked = _MARKED_CODE.search(fields.get(b"M", b""))
         if marked and not self.replies.is_dropping:
             self.replies.discard()
@@ -169,11 +212,13 @@ class Postgres(Sequential):
             await _read_body(self.replies)
 
     def first_half(self, reply: bytes) -> bytes:
-        """Keep half of the rows."""
+        """Keep half of the rows of the first statement that has any."""
         row_starts = []
         position = 0
         while position < len(reply):
             if reply[position] in b"Dd":
                 row_starts.append(position)
+            elif row_starts and reply[position : position + 1] in _ENDS_OF_EXECUTE:
+                break
             position += 1 + int.from_bytes(reply[position + 1 : position + 5])
         return reply[: row_starts[len(row_starts) // 2]] if row_starts else b""
