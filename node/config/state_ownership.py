@@ -12,6 +12,7 @@ import logging
 import os
 import shutil
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
 from node.config.file import load_config
@@ -98,6 +99,9 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
         reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
     data_dir.open()
+    if config.is_local and os.path.isfile(config.path):
+        with suppress(OSError):  # the node can run without it
+            StateDirectory(node.data_dir).cluster_file.write_bytes(os.fsencode(config.path.absolute()))
     return data_dir
 
 

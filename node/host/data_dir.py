@@ -49,7 +49,7 @@ class DataDir:
         """Create the directory if needed, lock it, and write the pid file. Raises DataDirBusy."""
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-            self._lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._lock = os.open(self.lock_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise DataDirBusy(
                 f"data directory {self.path} cannot be used: {error.strerror}; choose another"
@@ -68,6 +68,20 @@ class DataDir:
             raise DataDirBusy(
                 f"data directory {self.path} cannot be written: {error.strerror}; free some space, or choose another"
             ) from None
+
+    @property
+    def lock_file(self) -> Path:
+        """The process that uses the directory keeps it open."""
+        return self.path / "lock"
+
+    def is_locked(self) -> bool:
+        """Whether a process uses the directory. One that opens it at this very moment fails."""
+        try:
+            with self.lock_file.open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
 
     @property
     def pid_file(self) -> Path:

@@ -84,6 +84,8 @@ class StateDirectory:
         """What the configuration has registered."""
         self.process_records = path / RECORDS_NAME
         """Unless a supervisor names another directory."""
+        self.cluster_file = path / "cluster-file"
+        """In a local cluster: the path of the node's ``cluster.toml``, by which ``lictor cluster`` finds it."""
         self.known_servers = path / "servers.json"
         self.cluster_settings = path / "cluster-settings.json"
         """The cluster's settings, for a start without servers."""

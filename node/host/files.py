@@ -7,7 +7,7 @@ import hashlib
 import logging
 import os
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ import msgspec
 from node.errors import NodeError
 
 log = logging.getLogger("lictor.node")
+_LINKS_MAX = 40
 T = TypeVar("T")
 
 
@@ -120,12 +121,38 @@ def _write(path: Path, data: bytes, mode: int) -> None:
 def _replace(path: Path, data: bytes, mode: int) -> None:
     if not path.parent.is_dir():
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    replace_file(path, [data], mode)
+
+
+def is_stream(path: Path) -> bool:
+    """Whether a path leads to a device, a pipe, a socket, or an open descriptor, as ``/dev/stdout`` does."""
+    if os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path)):
+        return True
+    for _ in range(_LINKS_MAX):
+        if not os.path.islink(path):
+            break
+        directory = path.parent.resolve()
+        if directory.is_relative_to("/proc"):
+            return True
+        path = directory / path.readlink()
+    return False
+
+
+def replace_file(path: Path, chunks: Iterable[bytes], mode: int, check: Callable[[Path], None] | None = None) -> None:
+    """Replace a regular file atomically, unless ``check`` raises an error for the new one. Raises OSError.
+
+    The caller syncs the directory.
+    """
+    if is_stream(path):
+        raise OSError(errno.EINVAL, f"{path.name} is a device or a pipe")
     temporary = path.with_name(f".new-{secrets.token_hex(8)}")
     try:
         with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            file.write(data)
+            file.writelines(chunks)
             file.flush()
             os.fsync(file.fileno())
+        if check is not None:
+            check(temporary)
         os.replace(temporary, path)
     except BaseException:
         temporary.unlink(missing_ok=True)

@@ -43,6 +43,7 @@ from node.server.duties.lock_delays import LockDelayTimers
 from node.server.hosts.agent_reports import TokenRequirement
 from node.server.hosts.host_admission import HostAdmission
 from node.server.lifecycle import Lifecycle
+from node.server.membership.elections import Elections
 from node.server.membership.new_cluster import is_local_cluster
 from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.authority import MeshCa
@@ -244,6 +245,7 @@ class ServerCore:
             require_agreed_clock=self.consensus.clocks.require_agreed_clock,
             trusted_time=self.trusted_time.now,
             actions=self.actions,
+            elections=Elections(self.replica, self.consensus.peers),
             responds_to_others=self.consensus.responds_to_others,
             is_secondary=self.is_secondary,
             is_throwaway=is_local_cluster(config) or self.options.admission.policy.local_clients,

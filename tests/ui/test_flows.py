@@ -161,16 +161,13 @@ async def test_a_node_shows_what_runs_on_it(shop: Node, page: Page) -> None:
     await expect(row).to_contain_text("Failing")
 
 
-async def test_the_cluster_page_shows_servers_and_events(shop: Node, page: Page) -> None:
+async def test_the_cluster_page_shows_the_servers(shop: Node, page: Page) -> None:
     await page.goto("/ui/cluster")
     await expect(page.get_by_text("server-2 is the leader in term 4.")).to_be_visible()
     await expect(page.locator(".card", has_text="server-3")).to_contain_text("2 entries")
     backend_of(shop).health = servers("server-1", ill="server-2")
-    events = page.locator(".card", has=page.get_by_role("heading", name="Events"))
-    await expect(events).to_contain_text("server-1 is now the leader")
-    await expect(events).to_contain_text("server-2 is not responding or is lagging")
-    await shop.put("/v1/event/fire/deploy")
-    await expect(events).to_contain_text("Event deploy")
+    await expect(page.get_by_text("server-1 is the leader")).to_be_visible()
+    await expect(page.locator(".servers .card", has_text="server-2")).to_contain_text("Not keeping up")
 
 
 async def test_an_intention_is_created_after_previewing_its_effect(shop: Node, page: Page) -> None:

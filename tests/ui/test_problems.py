@@ -25,7 +25,9 @@ async def test_without_a_quorum_the_ui_shows_failed_servers_and_the_last_known_s
     backend_of(shop).lost = "2 of 3 servers are down: server-2, server-3"
     await page.goto("/ui/services")
     told = page.get_by_role("alert").filter(has_text="2 of 3 servers are down: server-2, server-3")
-    await expect(told).to_contain_text("This page shows the last known state")
+    await expect(told).to_contain_text("The data may be stale")
+    await expect(told.get_by_text("To fix it")).to_be_hidden()
+    await told.get_by_text("What to do").click()
     await expect(told).to_contain_text("systemctl start lictor-agent")
     await expect(page.get_by_role("link", name="cart")).to_be_visible()
     await page.get_by_role("link", name="Intentions").click()

@@ -41,8 +41,8 @@ commands = Commands()
 def history(args: Args) -> None:
     """Show the newest changes with their diffs, the oldest first.
 
-    An OBJECT is KIND/NAME, such as key/app/limit, intention/web/api, service-router/api or policy/deploy. Each write
-    begins with its ID, which lictor undo takes.
+    An OBJECT is KIND/NAME, such as key/app/limit, intention/web/api, service-router/api or policy/deploy.
+    -prefix raft/ shows elections and lost quorums. Each write begins with its ID, which lictor undo takes.
     """
     params = [("object", id) for id in args.positional]
     params += [(name, args.text(name)) for name in ("prefix", "service", "since", "until") if args.given(name)]

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from node.api.client.results import HistoryChange
 
 _COLOURS = {
-    **dict.fromkeys(("+", "created", "create", "registered", "passing", "promoted"), "green"),
-    **dict.fromkeys(("-", "deleted", "delete", "deregistered", "critical", "rolled-back"), "red"),
+    **dict.fromkeys(("+", "created", "create", "registered", "passing", "promoted", "elected", "regained"), "green"),
+    **dict.fromkeys(("-", "deleted", "delete", "deregistered", "critical", "rolled-back", "lost", "revoked"), "red"),
     " ": "dim",
 }
 
@@ -40,6 +40,8 @@ def print_change(change: HistoryChange, action: str, indent: str = "") -> None:
     text = change["Object"]
     if change["Instance"]:
         text += f" ({change['Instance']} on {change['Node']})"
+    if action == "lost" and (time := change.get("Time")):
+        text += f" at {local_time(time)}"
     if change["Detail"]:
         text += f": {change['Detail'].strip()}"
     echo(Styled(indent + action, _COLOURS.get(action, "yellow")), one_line(text))

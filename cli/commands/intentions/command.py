@@ -55,6 +55,14 @@ _DEFINITION_FLAGS = (
 )
 """Flags that describe an intention."""
 _PAIR = "[SOURCE DESTINATION]"
+_VERDICTS = {
+    "allowed": Styled("Allowed", "green"),
+    "denied": Styled("Denied", "red"),
+    "all-http": Styled("Allowed for all HTTP requests", "green"),
+    "some-requests": Styled("Allowed for some HTTP requests", "yellow"),
+    "some-instances": Styled("Allowed for some instances", "yellow"),
+    "except-instances": Styled("Allowed except for some instances", "yellow"),
+}
 
 commands = Commands()
 
@@ -184,14 +192,19 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
 
 def _verdict(result: IntentionCheck) -> Styled:
     """Return the result of a check. It is one word if it holds for every call, and for Consul's scripts."""
-    word, colour = ("Allowed", "green") if result["Allowed"] else ("Denied", "red")
+    plain = _VERDICTS["allowed" if result["Allowed"] else "denied"]
     if called_as_consul():
-        return Styled(word, colour)
-    if result.get("ByRequest"):
-        return Styled(f"{word} except for the HTTP requests that the intention permits", "yellow")
-    if any(item["Allowed"] != result["Allowed"] for item in result.get("Overrides") or ()):
-        return Styled(f"{word} except for some instances", "yellow")
-    return Styled(word, colour)
+        return plain
+    # Agents up to 0.9.0 send no verdict.
+    return _VERDICTS.get(result.get("Verdict", "some-requests" if result.get("ByRequest") else ""), plain)
+
+
+def _warn_of_revocations(api: Api, *references: str) -> None:
+    """A revocation denies calls whatever the intentions say. The token may not be allowed to read those."""
+    names = {name for reference in references for name in reference.split(":")}
+    for row in api.ca.revocations().find(absent=(400, 403, 404, 500, 501)) or ():
+        if (name := row.get("ServiceID") or row["Value"]) in names:
+            note(f"Warning: the identity of {name} is revoked, which denies its calls. See: lictor identity list")
 
 
 def _warn_of_overrides(result: IntentionCheck) -> None:
@@ -426,16 +439,23 @@ def get(args: Args) -> None:
     example="web api",
 )
 def check(args: Args) -> int:
-    """Check whether a connection would be allowed (exit code 1 if not)."""
+    """Check whether a connection would be allowed (exit code 1 if not).
+
+    As in Consul, the exit code is about a whole connection, so it is also 1 if only HTTP requests are allowed.
+    """
     source, destination = _source_and_destination(args, "check")
     port = args.text("port") if args.given("port") else None
-    result = Api.of(args).intentions.check(source, destination, port).fetch()
+    api = Api.of(args)
+    result = api.intentions.check(source, destination, port).fetch()
     if print_if_json(args, result):
         return 0 if result["Allowed"] else 1
     echo(_verdict(result))
     if result.get("Reason"):
-        note(with_display_names(result["Reason"]))
+        # The reason is that of a connection, which is denied even if its requests would be allowed.
+        note(with_display_names(result["Reason"].replace(": denied: its permissions", ": its permissions")))
     _warn_of_overrides(result)
+    if result.get("Verdict", "denied") != "denied":
+        _warn_of_revocations(api, source, destination)
     return 0 if result["Allowed"] else 1
 
 

@@ -892,6 +892,7 @@ class HistoryChange(TypedDict):
     Note: NotRequired[str]
     CanUndo: NotRequired[bool]
     ID: NotRequired[str]
+    Time: NotRequired[str]
 
 
 class HistoryEntry(TypedDict):
@@ -1033,6 +1034,7 @@ class IntentionCheck(TypedDict):
     ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]
     Reason: NotRequired[str]
+    Verdict: NotRequired[str]
 
 
 class IntentionRow(TypedDict):

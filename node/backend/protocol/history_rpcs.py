@@ -43,9 +43,13 @@ JOIN_TOKEN = "join-token"  # noqa: S105 - a name
 PEERING = "peering"
 SETTING = "setting"
 ACTION = "action"
-EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT, ACTION})
+RAFT = "raft"
+CA = "ca"
+EVENT = "event"
+REVOCATION = "revocation"
+EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT, ACTION, RAFT, CA, EVENT})
 """These changes have no values, and a plan does not revert them."""
-UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING})
+UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING, REVOCATION})
 """These changes have no values, and a plan reports that it cannot revert them."""
 
 VERSION = 1
@@ -114,6 +118,8 @@ class RowChange(msgspec.Struct, array_like=True, gc=False):
     can_undo: bool = False
     id: str = ""
     """Both are set only in listings, which may omit the values and join several writes."""
+    time: float | None = None
+    """When it happened, in seconds since the epoch, if it could be written only later."""
 
     @property
     def object(self) -> str:
@@ -173,7 +179,8 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     part: int = 0
     has_next_part: bool = False
     newer_changes: tuple[RowChange, ...] = ()
-    """Only in files and between servers: see `node.observability.history.older`."""
+    changes_since_0_10: tuple[RowChange, ...] = ()
+    """Both only in files and between servers: see `node.observability.history.older`."""
 
     @property
     def id(self) -> str:

@@ -14,7 +14,7 @@ from node.backend.protocol.history_rpcs import RowChange, WriteRecord, row_chang
 from node.observability.audit_log.objects import intention_id
 from node.observability.audit_log.redaction import HIDDEN, public_text
 from node.observability.audit_log.token_secrets import has_secret_accessor
-from node.observability.history import timeline
+from node.observability.history import cluster_events, timeline
 from raftstate.entries import KINDS
 from raftstate.entries.key_material import SECRET_FIELDS, exposes_key, field_of
 from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
@@ -101,6 +101,7 @@ def records_of(write: Captured) -> Iterator[WriteRecord]:
             continue
         if key.startswith(RESERVED_PREFIX):
             record.changes += timeline.action_changes(new)
+            record.changes += cluster_events.reserved_key_changes(new)
             continue
         if size > PART_BYTES_MAX or len(record.changes) >= PART_KEYS_MAX:
             yield replace(record, has_next_part=True)
@@ -257,6 +258,8 @@ _DESCRIBERS: dict[str, _Describer] = {
     "services": timeline.instance_change,
     "checks": timeline.check_change,
     "canaries": timeline.canary_change,
+    "revocations": cluster_events.revocation_change,
+    "ca-roots": cluster_events.root_change,
     "tokens": _token,
     "acl-auth-methods": _named_by(h.AUTH_METHOD, "name"),
     "acl-binding-rules": _named_by(h.BINDING_RULE, "id"),
@@ -264,4 +267,4 @@ _DESCRIBERS: dict[str, _Describer] = {
     "peerings": _named_by(h.PEERING, "name"),
     "cluster-settings": _named_by(h.SETTING, "name"),
 }
-"""By table. Other tables, such as those of sessions and of the CA, are only in the audit log."""
+"""By table. Other tables, such as that of sessions, are only in the audit log."""

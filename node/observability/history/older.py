@@ -1,7 +1,7 @@
-"""Hides from release 0.8.0 the changes that it would misread. Pure.
+"""Hides from releases 0.8.0 and 0.9.0 the changes that they would misread. Pure.
 
-Its servers copy records from ours, and open our files after a rollback. They would take an unknown kind for a
-configuration entry, with the wrong permissions. Such changes are stored in a last field, which 0.8.0 ignores.
+Their servers copy records from ours, and open our files after a rollback. They would take an unknown kind for a
+configuration entry, with the wrong permissions. Such changes are stored in later fields, which those releases ignore.
 """
 
 from __future__ import annotations
@@ -10,9 +10,13 @@ from msgspec.structs import replace
 
 from node.backend.protocol.history_rpcs import (
     ACTION,
+    CA,
     CHECK,
+    EVENT,
     NODE,
     QUERY,
+    RAFT,
+    REVOCATION,
     SERVICE,
     UNKEPT_KINDS,
     UPDATED,
@@ -20,7 +24,8 @@ from node.backend.protocol.history_rpcs import (
     WriteRecord,
 )
 
-_NEWER_KINDS = UNKEPT_KINDS | {NODE, QUERY, ACTION}
+_KINDS_SINCE_0_10 = {RAFT, CA, EVENT, REVOCATION}
+_NEWER_KINDS = UNKEPT_KINDS | _KINDS_SINCE_0_10 | {NODE, QUERY, ACTION}
 
 
 def knows(change: RowChange) -> bool:
@@ -36,12 +41,18 @@ def stored(record: WriteRecord) -> WriteRecord:
     """Return a record as it is written to a file, or sent to a server."""
     if all(map(knows, record.changes)):
         return record
-    newer = tuple(change for change in record.changes if not knows(change))
-    return replace(record, changes=list(filter(knows, record.changes)), newer_changes=newer)
+    newer = [change for change in record.changes if not knows(change)]
+    return replace(
+        record,
+        changes=list(filter(knows, record.changes)),
+        newer_changes=tuple(change for change in newer if change.kind not in _KINDS_SINCE_0_10),
+        changes_since_0_10=tuple(change for change in newer if change.kind in _KINDS_SINCE_0_10),
+    )
 
 
 def loaded(record: WriteRecord) -> WriteRecord:
     """The inverse of `stored`."""
-    if not record.newer_changes:
+    if not (record.newer_changes or record.changes_since_0_10):
         return record
-    return replace(record, changes=[*record.newer_changes, *record.changes], newer_changes=())
+    changes = [*record.changes_since_0_10, *record.newer_changes, *record.changes]
+    return replace(record, changes=changes, newer_changes=(), changes_since_0_10=())

@@ -20,7 +20,24 @@ def selects(selector: Selector, change: RowChange) -> bool:
     """Whether a change matches. A restore may have changed any object, so it always does."""
     if change.kind == h.SNAPSHOT:
         return True
-    id = change.object
+    if change.kind == h.INTENTION and not selector.is_exact:
+        return any(_matches(selector, change, id) for id in _intention_ids(change))
+    return _matches(selector, change, change.object)
+
+
+def _intention_ids(change: RowChange) -> list[str]:
+    """Return the names of an intention. As in ``lictor intentions``, an ID may stand for ``SERVICE:ID``."""
+    source, _, destination = change.name.rpartition("/")
+    return [f"{h.INTENTION}/{start}/{end}" for start in _spellings(source) for end in _spellings(destination)]
+
+
+def _spellings(side: str) -> tuple[str, ...]:
+    service, _, instance = side.partition(":")
+    is_peer = "/" in side
+    return (side,) if is_peer or instance in ("", service) else (side, instance)
+
+
+def _matches(selector: Selector, change: RowChange, id: str) -> bool:
     entry = id if selector.is_exact else entry_of(id)
     return (
         id.startswith(selector.prefix)
@@ -47,7 +64,13 @@ def needles_of(selector: Selector) -> list[bytes]:
     if selector.kinds:
         return [encode(h.SNAPSHOT), *map(encode, selector.kinds)]
     parts = (id.partition("/") for id in selector.objects or (selector.prefix,))
-    return [encode(h.SNAPSHOT), *((name or kind).encode() for kind, _, name in parts)]
+    return [encode(h.SNAPSHOT), *(_needle(kind, name) for kind, _, name in parts)]
+
+
+def _needle(kind: str, name: str) -> bytes:
+    if kind == h.INTENTION:  # the record may have a service's name before the destination
+        name = name.partition("/")[0]
+    return (name or kind).encode()
 
 
 class Viewer(msgspec.Struct, frozen=True):
@@ -77,9 +100,11 @@ class Viewer(msgspec.Struct, frozen=True):
                 return token.allows("peering", "", READ)
             case h.SERVICE | h.CHECK:
                 return can_read_instance(token, change.node, change.services[0] if change.instance else "")
+            case h.EVENT:
+                return token.allows("event", change.name, READ)
             case h.CANARY:
                 return token.allows("service", change.name, READ)
-            case h.SNAPSHOT | h.JOIN_TOKEN | h.SETTING | h.ACTION:
+            case h.SNAPSHOT | h.JOIN_TOKEN | h.SETTING | h.ACTION | h.RAFT | h.CA | h.REVOCATION:
                 return token.allows("operator", "", READ)
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from node.backend.protocol.down_rpcs import ReportCleanStop
+from node.backend.protocol.election_rpcs import GetLostLeader
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.host_rpcs import AwaitHeartbeat
 from node.backend.protocol.load_rpcs import GetLoad
@@ -21,6 +22,7 @@ def install(core: ServerCore) -> ExternalChecks:
     core.lifecycle.add_part(start=core.duties.start, stop=core.duties.stop)
     core.handlers.add(AwaitHeartbeat, core.duties.await_heartbeat)
     core.handlers.add(ReportCleanStop, core.duties.record_clean_stop)
+    core.handlers.add(GetLostLeader, core.duties.elections.lost_leader)
     _add_periodic_jobs(core)
     _add_load_monitor(core)
     return _add_external_checks(core)

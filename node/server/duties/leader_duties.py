@@ -41,6 +41,7 @@ from node.server.duties.liveness import (
 )
 from node.server.duties.silent_nodes import GROUPS_KEY, SilentNodes, stored_groups
 from node.server.membership.autopilot import DEFAULTS, removable
+from node.server.membership.elections import Elections
 from node.server.membership.known_nodes import server_names_in
 from node.server.mesh_ca.authority import MeshCa
 from node.tasks import Tasks, wait_for_event
@@ -103,6 +104,7 @@ class LeaderDuties:
         require_agreed_clock: Callable[[], Awaitable[None]],
         trusted_time: Callable[[], datetime.datetime],
         actions: Actions,
+        elections: Elections,
         responds_to_others: Callable[[str], Awaitable[bool]],
         is_secondary: Callable[[], bool],
         is_throwaway: bool = False,
@@ -122,6 +124,7 @@ class LeaderDuties:
         self._require_agreed_clock = require_agreed_clock
         self._trusted_time = trusted_time
         self._actions = actions
+        self.elections = elections
         self._responds_to_others = responds_to_others
         self._is_throwaway = is_throwaway
         self.node_ttl_s = liveness.node_ttl_s
@@ -297,6 +300,9 @@ class LeaderDuties:
         await self._replica.reads.barrier("consistent", PROPOSE_TIMEOUT_S)
         is_new = not self._store.ca_roots.rows
         await self._record_new_defaults()
+        election = self._tasks.spawn(self._record_election())  # failure detection must not wait for the other servers
+        if is_new:
+            await election
         await self._authority.ensure_root()
         await self._record_own_host()
         if self._first_token is not None and not self._store.acl_bootstrap.rows and not self._is_secondary():
@@ -313,6 +319,11 @@ class LeaderDuties:
         self.silent_nodes = SilentNodes(self._liveness.deregister_after_s, groups, self._monitored.critical, now)
         self._servers.clear()
         log.info("became leader; monitoring %d agents", len(self._monitored.alive))
+
+    async def _record_election(self) -> None:
+        with suppress(RaftError):
+            if (command := await self.elections.record()) is not None:
+                await self._propose(command)
 
     async def _record_new_defaults(self) -> None:
         """Give a new cluster this release's defaults and level. It is new until a leader has created the CA."""

@@ -14,6 +14,7 @@ RESERVED_PREFIX = "_lictor/"
 """Prefix of Lictor's internal keys. They are read-only, and visible only to requests that name the prefix."""
 INTERNAL_PREFIX = "_lictor/internal/"
 """Keys under this prefix belong to the servers. Listings omit them unless they request this prefix."""
+EVENTS_PREFIX = RESERVED_PREFIX + "events/"
 HISTORY_PURGE_KEY = INTERNAL_PREFIX + "history-purge"
 
 

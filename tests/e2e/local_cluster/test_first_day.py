@@ -49,8 +49,9 @@ def test_checks_and_faults_know_the_users_sidecars(host):
         with host.sidecar("db-1"), host.sidecar("web-1"):
             lictor("intentions create web-1 db-1 -verb http")
             wait_until(lambda: responds(port))
-            assert lictor("intentions check web db", 1) == "Denied except for some instances\n"
-            assert "except for the HTTP requests" in lictor("intentions check web-1 db-1", 1)
+            assert lictor("intentions check web db", 1) == "Allowed for some instances\n"
+            assert lictor("intentions check web-1 db-1", 1) == "Allowed for all HTTP requests\n"
+            assert "created intention/web:web-1/db:db-1" in lictor("history intention/web-1/db-1")
             lictor("cluster fault -reset web db")
             assert not responds(port)
             lictor("cluster kill client-1")

@@ -1,6 +1,6 @@
 """``/v1/event``: user events, visible to every agent.
 
-Consul distributes events by gossip, which Lictor does not use. Each event is stored as a key under :data:`PREFIX`,
+Consul distributes events by gossip, which Lictor does not use. Each event is stored as a key under `EVENTS_PREFIX`,
 which every agent can read. The last :data:`EVENTS_MAX` are kept.
 """
 
@@ -20,14 +20,13 @@ from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.api.http.writes.ids import new_id
 from node.api.http.writes.writing import read_body, write
 from raftstate.entries.http_validation import regex_problem
-from raftstate.model.rows.kv import KVEntry
+from raftstate.model.rows.kv import EVENTS_PREFIX, KVEntry
 from raftstate.model.values.regex import compile_regex
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
 routes = Routes("event", read=FILTER)
 
-PREFIX = "_lictor/events/"
 EVENTS_MAX = 256
 PAYLOAD_MAX = 512
 """Consul's events must fit in a UDP packet. The same limit keeps them small here."""
@@ -62,8 +61,8 @@ async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
         service_filter=_pattern(query.get("service", "")),
         tag_filter=_pattern(query.get("tag", "")),
     )
-    await write(ctx, request, commands.KVSet(key=PREFIX + event.id, value=msgspec.json.encode(event)))
-    existing = (await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
+    await write(ctx, request, commands.KVSet(key=EVENTS_PREFIX + event.id, value=msgspec.json.encode(event)))
+    existing = (await ctx.unfiltered.query("kv.list", {"prefix": EVENTS_PREFIX})).decode(list[KVEntry])
     oldest_first = sorted(existing, key=lambda entry: entry.create_index)
     for entry in oldest_first[: max(len(existing) - EVENTS_MAX, 0)]:
         await ctx.unfiltered.apply(commands.KVDelete(key=entry.key))
@@ -103,7 +102,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     loop = asyncio.get_running_loop()
     deadline = deadline_of(options)
     while True:
-        result = await read_until(deadline, ctx, lambda: ctx.unfiltered.query("kv.list", {"prefix": PREFIX}))
+        result = await read_until(deadline, ctx, lambda: ctx.unfiltered.query("kv.list", {"prefix": EVENTS_PREFIX}))
         events = []
         hidden = False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
@@ -116,7 +115,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
         remaining_s = deadline - loop.time()
         if index != options.min_index or remaining_s <= 0:
             break
-        await ctx.backend.wait_for_change("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
+        await ctx.backend.wait_for_change("kv.list", {"prefix": EVENTS_PREFIX}, result.index, remaining_s)
     return json_response(events, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
 
 

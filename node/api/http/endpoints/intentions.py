@@ -30,6 +30,7 @@ from node.backend.fairness.scheduler import pause
 from proxy.authz import check_permission, compile_policy
 from proxy.authz.intentions import Decision
 from proxy.authz.overrides import instance_overrides
+from proxy.authz.verdict import verdict_of
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.entries.entry_limits import intention_entry, too_costly_to_compile
@@ -332,10 +333,12 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     decision = policy.decide_l4(caller, service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
     body: IntentionCheck = {"Allowed": decision.allowed, "Reason": decision.reason}
-    if policy.decide(caller, service, instance).permissions:
+    general = policy.decide(caller, service, instance)
+    if general.permissions:
         body["ByRequest"] = True
     if overrides := instance_overrides(policy, intentions, caller, service, instance):
         body["Overrides"] = [_override_row(item) for item in overrides]
+    body["Verdict"] = verdict_of(general, overrides)
     return query_response(result, body)
 
 

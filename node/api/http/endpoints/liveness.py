@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+import time
+from typing import NotRequired, TypedDict
 
 from aiohttp import web
 
@@ -12,6 +13,7 @@ from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import LeaderAddress
 from node.observability.liveness.roster import Roster, judge
 from node.observability.liveness.verdict import Verdict
+from node.observability.traffic.merge import time_text
 from raftstate.model.rows.catalog import Node
 
 routes = Routes("mesh", read=FILTER)
@@ -31,6 +33,8 @@ class MeshNodes(TypedDict):
 
     Nodes: list[NodeLiveness]
     Outage: str
+    LastContact: NotRequired[str]
+    """In an outage: when this agent last heard of a leader, if it has since its start."""
 
 
 async def judged_members(ctx: Context) -> tuple[Roster, Verdict]:
@@ -63,4 +67,8 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
         {"Node": name, "State": verdict.state_of(name), "Server": name in roster.servers, "Leader": name == leader}
         for name in roster.nodes
     ]
-    return json_response({"Nodes": rows, "Outage": verdict.outage}, headers=filtered_by_acls(roster.is_filtered))
+    body: MeshNodes = {"Nodes": rows, "Outage": verdict.outage}
+    heard_at = time.time() - ctx.backend.contact().last_contact_ms / 1000
+    if verdict.outage and heard_at > ctx.agent.started_at:
+        body["LastContact"] = time_text(heard_at)
+    return json_response(body, headers=filtered_by_acls(roster.is_filtered))

@@ -138,3 +138,5 @@ class IntentionCheck(TypedDict):
     Reason: str
     ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]
+    Verdict: NotRequired[str]
+    """``allowed``, ``denied``, ``all-http``, ``some-requests``, ``some-instances`` or ``except-instances``."""

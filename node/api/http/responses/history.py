@@ -32,6 +32,8 @@ class HistoryChange(Wire, frozen=True):
     """In a listing: whether it has an old value that the token may restore."""
     id: str = ""
     """In a listing: the ID of its write, which may be one of several in its entry."""
+    time: str = ""
+    """When it happened, if it could be written only later, like the loss of the quorum."""
 
 
 class HistoryEntry(Wire, frozen=True):

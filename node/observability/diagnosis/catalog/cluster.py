@@ -8,7 +8,10 @@ from node.observability.diagnosis.catalog import ANYWHERE, CLUSTER, NODE
 from node.observability.diagnosis.findings import DEGRADED, NOTE, STOPPED, UNVERIFIED, WARNING, Code
 
 _START = "on {node}: systemctl start lictor-agent"
-_START_LOCAL = "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume"
+_START_LOCAL = (
+    "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume; if partitioned: "
+    "lictor cluster heal"
+)
 _RECOVER = (
     "if their data directories are empty, mount their disks and restart them; if their disks are lost: lictor "
     "operator raft recover -help"

@@ -15,7 +15,7 @@ from node.backend.overload.callers import load_request
 from node.backend.protocol.action_rpcs import ActionReport, GetActions
 from node.backend.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, GetCaSchedules, GetExternalCa
-from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus, ProbedServer, Renewal
+from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus, ProbedServer, Renewal, ServerState
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.protocol.down_rpcs import DownReport, GetDownReports
 from node.backend.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
@@ -568,6 +568,8 @@ def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxySt
 
 async def with_links(collector: Collector, evidence: Evidence) -> Evidence:
     """Add the state of the links to other datacenters and to peers, or else why it cannot be read."""
+    if evidence.probed_servers and all(item.state is ServerState.UNREACHABLE for item in evidence.probed_servers):
+        return evidence  # the reads could only time out
     has_leader = not evidence.servers.lost_quorum
     gaps = list[str]()
     datacenters = None

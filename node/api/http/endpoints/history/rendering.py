@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -85,7 +86,8 @@ def render_change(change: h.RowChange, policies: Mapping[str, str]) -> HistoryCh
         after = {"Name": new.name, **new.fields}
     lines = diff(before, after)
     details = change.withheld, change.node, change.instance, change.detail, change.note, change.can_undo
-    return HistoryChange(change.object, change.action, before, after, lines, *details, change.id)
+    time = datetime.fromtimestamp(change.time, UTC).isoformat(timespec="milliseconds") if change.time else ""
+    return HistoryChange(change.object, change.action, before, after, lines, *details, change.id, time)
 
 
 async def render_listing(ctx: Context, request: web.Request, found: h.Entries) -> HistoryListing:

@@ -202,10 +202,12 @@ events.addEventListener("state", ({ detail: error }) => {
 // Mesh status
 
 let remedy = "";
-onStatus(({ Troubles, Unverified, UnverifiedCalls, Restricted }) => {
+let outageDetails = "";
+onStatus(({ Troubles, Outage, Unverified, UnverifiedCalls, Restricted }) => {
   const lost = Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
-  setQuorumLost(lost?.Text ?? "");
+  outageDetails = lost?.Text ?? "";
+  setQuorumLost(lost ? Outage || lost.Text : "");
   const problemCount = Troubles.filter(({ Level }) => Level < 3).length;
   const isPartial = Boolean(Unverified || Restricted);
   const verdict = isPartial ? "Partly checked" : UnverifiedCalls?.length ? "No problem found" : "All is well";
@@ -218,7 +220,8 @@ onStatus(({ Troubles, Unverified, UnverifiedCalls, Restricted }) => {
 });
 events.addEventListener("quorum", showQuorum);
 function showQuorum() {
-  const text = `This page shows the last known state, because ${quorum.lost}.`;
+  const text = `The data may be stale, because ${quorum.lost}.`;
+  main.classList.toggle("unreachable", isUnreachable);
   main.classList.toggle("past", Boolean(quorum.lost) || isUnreachable);
   quorumBanner.hidden = !quorum.lost;
   if (quorum.lost && !remedy) { // a request failed, so the last status is out of date
@@ -227,7 +230,9 @@ function showQuorum() {
   }
   if (!quorum.lost || quorumBanner.dataset.text === text + remedy) return;
   quorumBanner.dataset.text = text + remedy;
-  fill(quorumBanner, icon("warning"), h("p", {}, h("b", {}, "The data may be stale. "), text), remedy && h("p", {}, `To fix it: ${remedy}`));
+  const open = Boolean(quorumBanner.querySelector("details[open]"));
+  const advice = remedy && h("details", { open }, h("summary", {}, "What to do"), h("p", {}, `${outageDetails}.`), h("p", {}, `To fix it: ${remedy}`));
+  fill(quorumBanner, icon("warning"), h("p", {}, text), advice);
 }
 
 events.addEventListener("access", showAccess);

@@ -64,6 +64,7 @@ class Server:
             require_agreed_clock=self.require_agreed_clock,
             trusted_time=utc_now,
             actions=self.actions,
+            elections=AsyncMock(record=AsyncMock(return_value=None)),
             responds_to_others=AsyncMock(return_value=False),
             is_secondary=lambda: self.is_secondary,
         )

@@ -8,6 +8,8 @@ const PAUSE_MS_MAX = 10000;
 /** A change's kind and, for a key, its top folder. */
 const areaOf = ({ Object: id }) => /^key\/[^/]*\/|^[^/]*\//.exec(id)[0];
 const isLarge = (entry) => sizeOf([entry]) >= CHANGES_MIN;
+/** An election is never folded. */
+export const isElection = (entry) => entry.Changes[0].Object.startsWith("raft/");
 
 export const sizeOf = (entries) => entries.reduce((sum, { Changes, Omitted }) => sum + Changes.length + Omitted, 0);
 
@@ -19,7 +21,7 @@ export function groupsOf(entries) {
     if (later && continues(later, entry)) runs.at(-1).push(entry);
     else runs.push([entry]);
   }
-  return runs.flatMap((run) => (sizeOf(run) >= CHANGES_MIN ? [{ entries: run, isFolded: true }] : run.map((entry) => ({ entries: [entry], isFolded: false }))));
+  return runs.flatMap((run) => (sizeOf(run) >= CHANGES_MIN && !isElection(run[0]) ? [{ entries: run, isFolded: true }] : run.map((entry) => ({ entries: [entry], isFolded: false }))));
 }
 
 function continues(later, entry) {

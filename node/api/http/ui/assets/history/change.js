@@ -2,7 +2,7 @@
 import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 
-const TONES = { created: "good", registered: "good", passing: "good", promoted: "good", deleted: "bad", critical: "bad", "rolled-back": "bad", deregistered: "plain", warning: "warn", paused: "warn", restored: "warn" };
+const TONES = { created: "good", registered: "good", passing: "good", promoted: "good", regained: "good", lost: "bad", absent: "bad", revoked: "bad", deleted: "bad", critical: "bad", "rolled-back": "bad", deregistered: "plain", warning: "warn", paused: "warn", restored: "warn" };
 const LINE_TAGS = { "-": "del", "+": "ins", " ": "code" };
 
 const capitalized = (text) => text[0].toUpperCase() + text.slice(1);

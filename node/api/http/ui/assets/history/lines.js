@@ -4,7 +4,7 @@ import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { count, plural } from "../parts/format.js";
 import { actor, author } from "./audit.js";
-import { sharedName, sizeOf } from "./bursts.js";
+import { isElection, sharedName, sizeOf } from "./bursts.js";
 import { changeCells, line, objectCell, values } from "./change.js";
 import { offerRestore, offerUndo } from "./undo.js";
 
@@ -18,7 +18,9 @@ const idOf = (entry) => entry.ID || entry.Index;
 const origin = (entry) => hint("Write ", h("code", {}, idOf(entry)), " by ", actor(entry.Actor));
 
 /** Return a group's lines. `list` has `onWritten`, and the `folder` whose history this is, if any. */
-export const linesOf = ({ entries, isFolded, isCut }, list) => (isFolded ? [foldedLine(entries, isCut, list)] : entries[0].Changes.map((change) => changeLine(entries[0], change, list)));
+export const linesOf = ({ entries, isFolded, isCut }, list) => (isFolded ? [foldedLine(entries, isCut, list)] : newestFirst(entries[0]).map((change) => changeLine(entries[0], change, list)));
+
+const newestFirst = (entry) => (isElection(entry) ? entry.Changes.toReversed() : entry.Changes);
 
 function action(list, label, offer) {
   return h("button", { class: "button small", type: "button", onclick: async () => (await offer()) && list.onWritten() }, label);
@@ -30,7 +32,7 @@ function changeLine(entry, change, list) {
   const { Object: object, Action, CanUndo, ID } = change;
   const hasOthers = entry.HasOthers || sizeOf([entry]) > 1;
   const isVersion = ID && object.startsWith("key/") && Action !== "deleted" && !change.Withheld;
-  return line([changeCells(change), whoAndWhen(entry)], () => [
+  return line([changeCells(change), whoAndWhen({ ...entry, Time: change.Time || entry.Time })], () => [
     loadedValues(change),
     origin(entry),
     hasOthers && hint("The same write has changed other objects too."),

@@ -84,9 +84,9 @@ export function historyList(filters, signal, { pageLink, folder, limit = ENTRIES
 
 const gap = ({ Since, Until, Reason }) => hint(badge("Gap", "warn"), " Changes ", Since ? ["between ", clock(Since), " and "] : "before ", clock(Until), ` may be missing: ${Reason}.`);
 
-/** Return a card with the changes that match `filters`. */
-export const timeline = (page, filters) =>
-  h("section", { class: "card" }, h("h2", {}, "Timeline"), h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal, { limit: GROUPS_MAX })));
+/** Return a card with the changes that match `filters`, below an optional `chart`. */
+export const timeline = (page, filters, chart) =>
+  h("section", { class: "card" }, h("h2", {}, "Timeline"), chart, h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal, { limit: GROUPS_MAX })));
 
 /** Return a button that shows the history of an object. `id` returns its `KIND/NAME`. */
 export const historyButton = (id) => panelButton((signal, object = id()) => [h("div", { class: "with-action" }, h("code", {}, object), auditButton(() => object)), historyList({ object }, signal, { limit: GROUPS_MAX })]);

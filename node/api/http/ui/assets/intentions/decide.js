@@ -56,13 +56,25 @@ const specificity = (row) => 3 * rank(row.DestinationName, row.DestinationServic
 /** Return the intentions for a pair's instances that outrank `decided` (null for the default) and contradict `result`. */
 export function overrides(intentions, caller, destination, decided, result) {
   const { service, peer } = locate(caller);
-  return intentions.filter(
+  const candidates = intentions.filter(
     (row) =>
       ofInstance(row) &&
       (row.SourcePeer ?? "") === peer &&
       [service, ANY].includes(row.SourceService || row.SourceName) &&
       [destination, ANY].includes(row.DestinationService || row.DestinationName) &&
-      (!decided || specificity(row) > specificity(decided)) &&
-      (effect(row) !== result || result === "requests"),
+      (!decided || specificity(row) > specificity(decided)),
   );
+  const covers = (other, row, side) => !other[`${side}Service`] || (row[`${side}Service`] && other[`${side}Name`] === row[`${side}Name`]);
+  const isShadowed = (row) => candidates.some((other) => specificity(other) > specificity(row) && covers(other, row, "Source") && covers(other, row, "Destination"));
+  return candidates.filter((row) => (effect(row) !== result || result === "requests") && !isShadowed(row));
+}
+
+const matchesAll = ({ HTTP, JWT }) => HTTP.PathPrefix === "/" && !HTTP.Methods?.length && !HTTP.Header?.length && !JWT;
+const allowsSome = (permissions) => permissions.find((one) => one.Action === "allow" || matchesAll(one))?.Action === "allow";
+
+/** Return "allow" if all calls of a pair pass, "deny" if none does, and otherwise "requests". `winners`: see `overrides`. */
+export function verdictOf(decided, byDefault, winners) {
+  const of = (row) => (row.Permissions?.length && !allowsSome(row.Permissions) ? "deny" : effect(row));
+  const general = decided ? of(decided) : byDefault;
+  return winners.every((row) => of(row) === general) ? general : "requests";
 }

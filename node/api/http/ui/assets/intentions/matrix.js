@@ -4,7 +4,7 @@ import { fill, h, set } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
-import { ANY, PAIR, callerOf, decider, effect, locate, ofInstance, onPorts, overrides, servicesOf } from "./decide.js";
+import { ANY, PAIR, callerOf, decider, effect, locate, ofInstance, onPorts, overrides, servicesOf, verdictOf } from "./decide.js";
 import { describeOverride } from "./editor.js";
 
 const AXIS_MAX = 50;
@@ -87,19 +87,21 @@ export function matrix(open) {
     // Rates cover the last ten seconds, so ignore rejections for a pair that has since been allowed.
     const refused = (result !== "allow" || Boolean(decided?.Ports)) && calls?.RefusalsPerSecond > 0;
     const live = refused ? calls.RefusalsPerSecond : (calls?.CallsPerSecond ?? 0);
-    const state = own ? `own ${result}` : calls || refused ? `seen ${result}` : decided ? `implied ${result}` : "none";
+    const winners = overrides(byInstance, source, destination, decided, result);
+    const verdict = verdictOf(decided, byDefault, winners);
+    const state = own || winners.length ? `own ${verdict}` : calls || refused ? `seen ${verdict}` : decided ? `implied ${verdict}` : "none";
     const outcome = `${LABELS[result]}${decided ? onPorts(decided) : ""}`;
     const reason = own ? `${outcome} by this intention` : decided ? `${outcome} by ${displayName(decided.SourceName)} → ${displayName(decided.DestinationName)}` : `no intention: ${LABELS[byDefault] ?? "the default decides"}`;
     const flow = live ? `, ${rate(live)} ${refused ? "rejected" : "calls"} per second` : calls ? ", calls were seen" : "";
-    const exceptions = overrides(byInstance, source, destination, decided, result).map(describeOverride);
-    const text = [`${displayName(source)} → ${displayName(destination)}: ${reason}${flow}`, ...exceptions].join(". ");
+    const exceptions = winners.map(describeOverride);
+    const text = [`${displayName(source)} → ${displayName(destination)}: ${result === "deny" && verdict !== "deny" ? "allowed for some instances. Otherwise, " : ""}${reason}${flow}`, ...exceptions].join(". ");
     const signature = `${state}|${text}`;
     if (cell.dataset.signature === signature) return;
     cell.dataset.signature = signature;
     set(cell, { class: `${state}${refused ? " refused" : ""}${same ? " same" : ""}`, "aria-label": text, title: text });
     const ports = own?.Ports && h("span", { class: "ports" }, own.Ports.length > 1 ? `${own.Ports.length} ports` : own.Ports[0]);
     const varies = exceptions.length > 0 && h("span", {}, "varies");
-    fill(cell, own && icon(ICONS[result]), !own && refused && icon("warning"), varies || ports || (live > 0 && h("span", {}, rate(live))));
+    fill(cell, (own || varies) && icon(ICONS[verdict]), !own && !varies && refused && icon("warning"), varies || ports || (live > 0 && h("span", {}, rate(live))));
   }
 
   function onKeyDown(event) {

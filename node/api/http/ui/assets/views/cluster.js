@@ -1,111 +1,74 @@
-// The cluster view: links to other datacenters and to peers, servers and Raft status, the CA, certificates that expire soon, and live events.
+// The cluster view: links to other datacenters and to peers, servers and Raft status, the CA, certificates that expire soon, and a timeline.
+import { serverLanes } from "../cluster/lanes.js";
+import { followLiveness, livenessBadge } from "../cluster/liveness.js";
 import { datacenterLinks } from "../datacenters/links.js";
 import { peeringLinks } from "../datacenters/peerings.js";
-import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
+import { TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { timeline } from "../history/list.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
-import { icon } from "../parts/icon.js";
 import { onStatus } from "../status.js";
 import { costliestCallers } from "../traffic/callers.js";
 
 const EXPIRES_SOON_MS = 12 * 3600 * 1000;
-const EVENTS_MAX = 100;
+const TIMELINE_KINDS = ["raft", "node", "check", "action", "revocation", "ca", "canary", "event"];
 
 export async function show(page) {
   page.title("Cluster");
+  page.root.classList.add("current");
   const summary = h("section", { class: "card standing" });
   const servers = h("div", { class: "cards servers" });
   const roots = h("section", { class: "card" }, h("h2", {}, "Certificate authority"));
   const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
-  const eventList = h("ol", { class: "events", "aria-live": "polite" });
-  const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
-  const transitions = timeline(page, ["check", "canary"].map((kind) => ["kind", kind]));
+  const lanes = serverLanes(page.signal);
+  const events = timeline(page, [...TIMELINE_KINDS.map((kind) => ["kind", kind]), ["stale", ""]], lanes.element);
   const datacenters = datacenterLinks();
   onStatus(datacenters.update, page.signal);
   const peers = peeringLinks();
   onStatus(peers.update, page.signal);
   const callers = costliestCallers();
-  let before = null;
+  let autopilot = null;
+  let states = new Map();
+  /** Only a leader reports the state of the servers. Without one, the agent probes them. */
+  let outage = null;
 
-  /** Add a line to the event list. */
-  function addEvent(tone, ...text) {
-    eventList.prepend(h("li", { class: tone }, icon({ good: "check", bad: "cross" }[tone] ?? "info"), h("p", {}, text), ago(Date.now())));
-    while (eventList.childElementCount > EVENTS_MAX) eventList.lastChild.remove();
-  }
-  addEvent("note", "Changes to servers, checks and the CA appear here as they happen", selectedDatacenter ? `. User events appear only in the UI of an agent in ${selectedDatacenter}.` : ", along with user events.");
-
-  function drawServers(state) {
-    const all = Object.values(state.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
-    const leader = all.find((one) => one.ID === state.Leader);
-    fill(summary, describeQuorum(state, all, leader));
-    fill(servers, all.map((one) => serverCard(one, leader)));
-    if (before) compare(before, state);
-    before = state;
-  }
-
-  function layOut() {
-    if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, transitions, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)), callers.element);
+  function draw() {
+    if (outage) {
+      fill(summary, describeOutage(outage.problem, outage.probed));
+      fill(servers, outage.probed.map((one) => probedServerCard(one, states.get(one.Node))));
+    } else if (autopilot) {
+      const all = Object.values(autopilot.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
+      const leader = all.find((one) => one.ID === autopilot.Leader);
+      fill(summary, describeQuorum(autopilot, all, leader));
+      fill(servers, all.map((one) => serverCard(one, leader, states.get(one.Name))));
+    } else return;
+    if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, events, h("div", { class: "cards halves" }, roots, leaves), callers.element);
   }
 
-  // Only a leader reports the state of the servers. Without one, the agent probes them.
-  let drawnOutage = "";
   onStatus(({ Troubles, ProbedServers }) => {
-    const problem = ProbedServers && Troubles.find(({ Cause }) => Cause === "quorum");
-    const outage = problem ? JSON.stringify([problem, ProbedServers]) : "";
-    if (outage === drawnOutage) return;
-    drawnOutage = outage;
-    if (problem) {
-      layOut();
-      fill(summary, describeOutage(problem, ProbedServers));
-      fill(servers, ProbedServers.map(probedServerCard));
-    } else if (before) drawServers(before);
+    const problem = Troubles.find(({ Cause }) => Cause === "quorum");
+    outage = problem && ProbedServers ? { problem, probed: ProbedServers } : null;
+    if (outage) autopilot = null;
+    draw();
   }, page.signal);
-
-  function compare(old, now) {
-    if (old.Leader !== now.Leader) addEvent("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "No server"), now.Leader ? " is now the leader" : " is the leader");
-    for (const [id, one] of Object.entries(now.Servers)) {
-      if (!old.Servers[id]) addEvent("good", h("b", {}, one.Name), " has joined");
-      else if (old.Servers[id].Healthy !== one.Healthy) addEvent(one.Healthy ? "good" : "bad", h("b", {}, one.Name), one.Healthy ? " is healthy again" : " is not responding or is lagging");
-    }
-    for (const [id, one] of Object.entries(old.Servers)) if (!now.Servers[id]) addEvent("bad", h("b", {}, one.Name), " was removed");
-  }
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      layOut();
-      drawServers(state);
+      autopilot = state;
+      outage = null;
+      draw();
     }, { everyS: 2 }),
-    page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {
-      fill(roots, describeCa(now));
-      if (old && old.ActiveRootID !== now.ActiveRootID) addEvent("note", "The certificate authority has a new root");
-    })),
-    page.follow("/v1/health/state/critical", withPrevious((old, now) => {
-      const name = (check) => `${check.Node} ${check.CheckID}`;
-      const [then, current] = [new Set(old?.map(name)), new Set(now.map(name))];
-      for (const check of now) if (old && !then.has(name(check))) addEvent("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " is failing: ", h("span", { dir: "auto" }, check.Name));
-      for (const check of old ?? []) if (!current.has(name(check))) addEvent("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " has recovered: ", h("span", { dir: "auto" }, check.Name));
-    })),
-    !selectedDatacenter && page.follow("/v1/event/list", withPrevious((old, now) => {
-      const then = new Set(old?.map((one) => one.ID));
-      for (const one of now) if (old && !then.has(one.ID)) addEvent("note", "Event ", h("b", { dir: "auto" }, one.Name), one.Payload && h("code", { dir: "auto" }, ` ${decoded(one.Payload)}`));
-    })),
+    followLiveness(page, (liveness) => {
+      states = new Map(liveness.Nodes.map((one) => [one.Node, one.State]));
+      lanes.update(liveness);
+      draw();
+    }),
+    page.follow("/v1/connect/ca/roots", (bundle) => fill(roots, describeCa(bundle))),
     page.follow("/v1/operator/callers?limit=10", callers.update, { block: false, everyS: 5 }),
     page.follow("/v1/mesh/traffic", ({ Sidecars }) => fill(leaves, certificates(Sidecars)), { block: false, everyS: 10, onRemoteDenied: () => leaves.append(h("p", { class: "faint" }, TRAFFIC_DENIED)) }),
   ]);
 }
-
-/** Return a function that calls `listener` with the previous data (null at first) and the current data. */
-function withPrevious(listener) {
-  let old = null;
-  return (now) => {
-    listener(old, now);
-    old = now;
-  };
-}
-
-const decoded = (payload) => new TextDecoder().decode(Uint8Array.from(atob(payload), (one) => one.charCodeAt(0)));
 
 function describeQuorum(state, all, leader) {
   const tolerance = state.FailureTolerance;
@@ -145,29 +108,30 @@ function describeOutage(problem, probed) {
   return [health("critical", "No leader"), h("p", {}, `This agent reaches ${up} of ${plural(probed.length, "server")}, and a quorum is ${quorum}. `, advice)];
 }
 
-const probedServerCard = (one) => h(
+const probedServerCard = (one, state) => h(
   "section",
   { class: "card" },
   h("h2", {}, one.Node),
-  h("p", {}, health(...PROBED_STATES[one.State])),
+  h("p", {}, livenessBadge(state) ?? health(...PROBED_STATES[one.State])),
   h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, one.Address))),
   one.Error && h("p", { class: "faint after" }, one.Error),
 );
 
-function serverCard(one, leader) {
+function serverCard(one, leader, state) {
   const lag = leader ? Math.max(0, leader.LastIndex - one.LastIndex) : 0;
+  const known = (value) => (one.LastIndex ? value : "Unknown"); // until it has responded to this leader
   const term = (name, value) => [h("dt", {}, name), h("dd", {}, value)];
   return h(
     "section",
     { class: "card" },
     h("h2", {}, one.Name),
-    h("p", {}, health(one.Healthy ? "passing" : "critical", one.Healthy ? "Healthy" : "Failing"), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("Non-voter")),
+    h("p", {}, livenessBadge(state) ?? (one.Healthy ? health("passing") : health("warning", "Not keeping up")), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("Non-voter")),
     h(
       "dl",
       { class: "terms" },
-      term("Behind the leader", one === leader ? "–" : `${plural(lag, "entry", "entries")}`),
-      term("Last contact", one === leader ? "–" : one.LastContact),
-      term("Term, index", `${count(one.LastTerm)}, ${count(one.LastIndex)}`),
+      term("Behind the leader", one === leader ? "–" : known(plural(lag, "entry", "entries"))),
+      term("Last contact", one === leader ? "–" : known(one.LastContact)),
+      term("Term, index", known(`${count(one.LastTerm)}, ${count(one.LastIndex)}`)),
       term(one.Healthy ? "Healthy since" : "Failing since", ago(one.StableSince)),
       term("Address", h("code", {}, one.Address)),
       term("Version", one.Version),

@@ -11,9 +11,10 @@ const KINDS = new Map([
   ["keys", ["Keys", "key"]],
   ["intentions", ["Intentions", "intention", "service-intentions"]],
   ["configuration", ["Configuration", "config-entry", "setting", "peering"]],
-  ["access", ["Access control", "policy", "role", "token", "auth-method", "binding-rule", "join-token"]],
+  ["access", ["Access control", "policy", "role", "token", "auth-method", "binding-rule", "join-token", "revocation"]],
   ["catalog", ["Services and nodes", "service", "node"]],
   ["checks", ["Health checks", "check"]],
+  ["cluster", ["Elections and events", "raft", "ca", "action", "event"]],
   ["queries", ["Prepared queries", "prepared-query"]],
   ["canaries", ["Canaries", "canary"]],
 ]);

@@ -48,7 +48,7 @@ export async function show(page) {
   const legend = h(
     "ul",
     { class: "legend", "aria-label": "Legend" },
-    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request"], ["seen deny refused", "warning", "Denied: no intention"]].map(([style, iconName, text]) =>
+    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request or instance"], ["seen deny refused", "warning", "Denied: no intention"]].map(([style, iconName, text]) =>
       h("li", {}, h("span", { class: `sample ${style}` }, icon(iconName)), text),
     ),
   );

@@ -1,5 +1,6 @@
 // One node: its own checks, and the instances on it.
 import { path } from "../api.js";
+import { NOT_ALIVE, followLiveness, livenessBadge } from "../cluster/liveness.js";
 import { fill, h } from "../dom.js";
 import { badge, health, tag, worst } from "../parts/badge.js";
 import { auditButton } from "../history/audit.js";
@@ -13,6 +14,7 @@ export async function show(page) {
   let checks = null;
   let services = null;
   let sidecars = [];
+  let stateInOutage = "";
   const overview = h("section", { class: "card" });
   const externalChecks = h("section", { class: "card", hidden: true });
   const list = table({
@@ -20,7 +22,7 @@ export async function show(page) {
     columns: [
       { title: "Instance", cell: (row) => [row.ID, kindLabel(row.Kind)], sort: (row) => row.ID },
       { title: "Service", cell: (row) => row.Service, sort: (row) => row.Service, wide: true },
-      { title: "Health", cell: (row) => health(row.status), sort: (row) => row.status },
+      { title: "Health", cell: (row) => (NOT_ALIVE[stateInOutage] ? livenessBadge("unknown") : health(row.status)), sort: (row) => row.status },
       { title: "Port", cell: (row) => row.Ports?.map((one) => `${one.Name} ${one.Port}`).join(", ") ?? (row.Port || "–"), sort: (row) => row.Port, end: true, wide: true },
       { title: "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },
       { title: "Tags", cell: (row) => (row.Tags ?? []).map(tag), wide: true },
@@ -37,13 +39,14 @@ export async function show(page) {
     if (!checks || !services) return;
     if (!services.Node) throw Object.assign(new Error(`No node is named ${node}.`), { status: 404 });
     if (!overview.isConnected) fill(page.root, overview, list.element, externalChecks);
-    const nodeChecks = checks.filter((check) => !check.ServiceID);
+    const nodeChecks = checks.filter((check) => !check.ServiceID && !(stateInOutage && check.CheckID === "serfHealth"));
     const { Address, Meta, ID } = services.Node;
     fill(
       overview,
       h("div", { class: "cards" }, [
         h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, Address)), ID && [h("dt", {}, "ID"), h("dd", {}, h("code", {}, ID))], metadata(Meta)),
-        nodeChecks.length ? checkList(nodeChecks) : h("p", { class: "faint" }, "This node has no node-level checks."),
+        stateInOutage && h("p", {}, livenessBadge(stateInOutage) ?? health("passing", "Alive")),
+        nodeChecks.length ? checkList(nodeChecks) : !stateInOutage && h("p", { class: "faint" }, "This node has no node-level checks."),
       ]),
     );
     const proxyOf = (id) => services.Services.find((one) => one.Proxy?.DestinationServiceID === id);
@@ -57,6 +60,12 @@ export async function show(page) {
   }
 
   await Promise.all([
+    followLiveness(page, ({ Nodes, Outage }) => {
+      const state = (Outage && Nodes.find((one) => one.Node === node)?.State) || "";
+      if (state === stateInOutage) return;
+      stateInOutage = state;
+      draw();
+    }),
     page.follow(path`/v1/catalog/node-services/${node}`, (data) => {
       services = data ?? {};
       draw();

@@ -1,0 +1,11 @@
+// Which nodes are alive, and who leads. Pages take this from the agent, and never derive it from health checks.
+import { health } from "../parts/badge.js";
+
+/** Call `listener` with each response of /v1/mesh/nodes. */
+export const followLiveness = (page, listener) => page.follow("/v1/mesh/nodes", listener, { block: false, everyS: 2, onRemoteDenied: () => listener({ Nodes: [] }) });
+
+/** The arguments of `health` for a node that is not alive. */
+export const NOT_ALIVE = { failed: ["critical", "Not reachable"], unknown: ["none", "Unknown"] };
+
+/** Return the badge of a node that is not alive; otherwise undefined. */
+export const livenessBadge = (state) => NOT_ALIVE[state] && health(...NOT_ALIVE[state]);
