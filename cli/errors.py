@@ -45,6 +45,15 @@ class PermanentError(CliError):
     exit_code = EXIT_PERMANENT
 
 
+class OnOtherNode(CliError):
+    """A command needs the agent of one of ``nodes``. The value says whether a node's name works as an address."""
+
+    def __init__(self, text: str, nodes: dict[str, bool], exit_code: int) -> None:
+        super().__init__(text)
+        self.nodes = nodes
+        self.exit_code = exit_code
+
+
 def exit_code_of(error: UserFacingError) -> int:
     """Return the exit code of a command that ends with this error."""
     match error:

@@ -22,6 +22,7 @@ from cli.errors import (
     EXIT_USAGE,
     CliError,
     NoAgent,
+    OnOtherNode,
     Rejected,
     UsageError,
     UserFacingError,
@@ -79,6 +80,12 @@ ALIASES = {
     "-version": "version",
     "--version": "version",
 }
+_QUESTIONS = {
+    **dict.fromkeys(("leader", "leaders", "peers", "raft"), "operator raft list-peers"),
+    **dict.fromkeys(("nodes", "servers"), "members"),
+}
+"""The commands that show what users look for under these words."""
+_DISRUPTIVE = ("leave", "force-leave", "expel")
 
 # Exit codes of the Consul CLI: for any error, and for an unknown command.
 CONSUL_ERROR = 1
@@ -140,9 +147,7 @@ def run(argv: Sequence[str]) -> int:
     if (unsupported := command_reason([word, *argv[1:]])) is not None:
         raise CliError(f"lictor {unsupported[0]} is not supported: {unsupported[1]}")
     if word not in TOP_LEVEL_COMMANDS:
-        raise UsageError(
-            f"lictor: unknown command {argv[0]!r}.{suggest(word, list(TOP_LEVEL_COMMANDS))} See: lictor -help"
-        )
+        raise UsageError(f"lictor: unknown command {argv[0]!r}.{_suggestion(word)} See: lictor -help")
     if word in PROXIES:
         from node.processes.sidecar.reload import prepare_handover
 
@@ -168,14 +173,30 @@ def run(argv: Sequence[str]) -> int:
         raise CliError(NEEDS_LINUX)
     try:
         return _run_command(command, args)
+    except OnOtherNode as error:
+        from cli.terminal.command_lines import on_node
+
+        lines = (on_node(name, arguments, node, is_address=is_local) for node, is_local in error.nodes.items())
+        error.args = ("\n".join((str(error), *map(one_line, lines))),)
+        raise
     except UserFacingError as error:
-        if name in ("status", "why", "operator raft list-peers"):
+        if name in ("status", "why", "intentions check", "operator raft list-peers"):
             error.args = (_with_cause(error, args),)
         datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
         if datacenter and _SUGGESTED_COMMAND.search(str(error)):
             advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
             error.args = (f"{error}\n{advice}",)
         raise
+
+
+def _suggestion(word: str) -> str:
+    """Never suggest a command that stops or removes a node, unless the word is nearly its name."""
+    if command := _QUESTIONS.get(word.lower()):
+        return f" Did you mean {command!r}?"
+    from difflib import get_close_matches
+
+    harmless = [name for name in TOP_LEVEL_COMMANDS if name not in _DISRUPTIVE]
+    return suggest(word, [*harmless, *get_close_matches(word, _DISRUPTIVE, cutoff=0.85)])
 
 
 def _is_linux() -> bool:

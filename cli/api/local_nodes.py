@@ -7,10 +7,14 @@ import os
 import socket
 from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cli.api.host_defaults import is_set_up
 from cli.terminal.output import note
 from node.api.client.address import DEFAULT_ADDRESS
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
 
 DEFAULT_DIR = "lictor-data"
 DIR_VARIABLE = "LICTOR_CLUSTER_DIR"
@@ -28,8 +32,10 @@ def resolve_address(given: str) -> str:
     """Return the address for an ``-http-addr`` that may be empty, or the name of a local node."""
     directory = default_directory()
     addresses = _addresses(directory)
-    if given or not addresses:
-        return addresses.get(given, given) or DEFAULT_ADDRESS
+    if given:
+        return node_address(given) or given
+    if not addresses:
+        return DEFAULT_ADDRESS
     if is_set_up() or (not os.environ.get(DIR_VARIABLE) and _is_listening(DEFAULT_ADDRESS)):
         return DEFAULT_ADDRESS
     partition = directory / PARTITION_FILE
@@ -39,6 +45,32 @@ def resolve_address(given: str) -> str:
             _note_once(f"Note: using {name} of the cluster in {directory} ({addresses[name]})")
             return addresses[name]
     return next(iter(addresses.values())) if os.environ.get(DIR_VARIABLE) else DEFAULT_ADDRESS
+
+
+def node_address(name: str) -> str:
+    """Return the HTTP address of the local cluster's ``NODE`` or ``NODE.DATACENTER``; empty if it has none."""
+    if ":" in name or "/" in name:
+        return ""
+    directory = default_directory()
+    node, _, datacenter = name.partition(".")
+    addresses = _addresses(directory)
+    if not addresses and (federated := _addresses(directory / (datacenter or "dc1"))):
+        return federated.get(node, "")
+    recorded = addresses.get(name, "")
+    if any(_is_running(directory, other) for other in addresses):
+        return recorded
+    config = discovered_config(directory)
+    found = config.nodes[name].http_endpoint if config and name in config.nodes else ""
+    return found if found and (not recorded or _is_listening(found)) else recorded
+
+
+def discovered_config(directory: Path) -> ClusterConfig | None:
+    """Return the cluster that ``lictor agent`` has started for a directory, if any."""
+    if not (directory.is_dir() or os.path.isfile("cluster.toml")):
+        return None
+    from cli.api.local_file import find_config  # a slow import
+
+    return find_config(directory, is_default=directory.resolve() == Path(DEFAULT_DIR).resolve())
 
 
 def _addresses(directory: Path) -> dict[str, str]:

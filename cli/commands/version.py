@@ -8,6 +8,7 @@ from cli.compiled import is_compiled
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import called_as_consul, echo, print_json
+from cli.terminal.rows import JSON_FORMAT, format_of
 from node.host.bundle import bundled_versions
 from node.host.installation import commit
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION
@@ -15,13 +16,15 @@ from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION
 commands = Commands()
 
 
-@commands.add("version", Flag("format", "pretty or json (default pretty)", "FORMAT"), example="-format=json")
+@commands.add(
+    "version", Flag("format", "pretty or json (default pretty)", "FORMAT"), JSON_FORMAT, example="-format=json"
+)
 def run(args: Args) -> None:
     """Print the version.
 
     When run as consul, through a symlink, it prints the Consul version that it is compatible with.
     """
-    output_format = args.text("format", "pretty")
+    output_format = format_of(args, "pretty")
     if output_format not in ("pretty", "json"):
         raise UsageError(f"lictor version: -format must be pretty or json, not {output_format!r}")
     if called_as_consul():

@@ -5,12 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from cli.terminal.flags import Args
+from cli.errors import UsageError
+from cli.terminal.flags import Args, Flag
 from cli.terminal.output import print_json, print_table
 
 R = TypeVar("R", bound=Mapping[str, object])
 Columns = Mapping[str, Callable[[R], object]]
 """Maps a column's heading to the function that gets its cell from a row."""
+PRINT_JSON = Flag("json", "print JSON", switch=True)
+ALWAYS_JSON = Flag("json", "print JSON, which is the only format", switch=True)
+JSON_FORMAT = Flag("json", "the same as -format json", switch=True)
+
+
+def format_of(args: Args, default: str = "") -> str:
+    """Return the value of ``-format``, for a command that also takes `JSON_FORMAT`. Raises UsageError."""
+    if not args.boolean("json"):
+        return args.text("format", default)
+    if args.text("format", "json") != "json":
+        raise UsageError(f"-json cannot be used with -format {args.text('format')}")
+    return "json"
 
 
 def print_if_json(args: Args, value: Any) -> bool:

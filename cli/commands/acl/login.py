@@ -15,7 +15,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
-from node.host.files import write_private
+from cli.terminal.output_files import write_secret
 
 if TYPE_CHECKING:
     from node.api.client.results import TokenRow
@@ -53,10 +53,7 @@ def login(args: Args) -> None:
     api = Api.of(args).copy_with(token="")
     token = _login_with_oidc(args, api) if kind == "oidc" else _login_with_jwt(args, api)
     sink = Path(args.text("token-sink-file"))
-    try:
-        write_private(sink, token["SecretID"].encode())
-    except OSError as error:
-        raise CliError(f"cannot write {sink}: {error.strerror}") from None
+    write_secret(sink, token["SecretID"].encode())
     note(f"Logged in until {token.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
 
 

@@ -80,7 +80,7 @@ def _is_cluster(path: str) -> bool:
     """
     if os.path.isdir(path) or Path(path).suffix in SUFFIXES:
         return False
-    if Path(path).suffix == ".toml":
+    if Path(path).suffix.lower() == ".toml":
         return True
     if not os.path.exists(path):
         raise UsageError(f"cannot read {path}: {os.strerror(errno.ENOENT)}")

@@ -25,6 +25,7 @@ from cli.terminal.output import called_as_consul, note
 from node.config.consul.this_host import this_host
 from node.config.resolve import Configuration, Source
 from node.errors import NodeError
+from node.host.files import is_stream
 from node.processes.startup.installation import Overlay
 from raftstate.model.values.input_warnings import WarningsTo, lenient
 
@@ -196,4 +197,5 @@ def _pid_file(name: str) -> Iterator[None]:
     try:
         yield
     finally:
-        path.unlink(missing_ok=True)
+        if not is_stream(path):
+            path.unlink(missing_ok=True)

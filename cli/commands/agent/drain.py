@@ -10,6 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.own_agent import needs_own_agent
 from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
@@ -55,6 +56,7 @@ class _Target(NamedTuple):
     arguments="[INSTANCE…]",
     example="api-1",
 )
+@needs_own_agent(lambda args: [*args.positional, *args.texts("service")], takes_services=True)
 def drain(args: Args) -> None:
     """Stop new calls to instances on this host, and wait until their open calls have finished.
 
@@ -88,6 +90,7 @@ def drain(args: Args) -> None:
     arguments="[INSTANCE…]",
     example="api-1",
 )
+@needs_own_agent(lambda args: [*args.positional, *args.texts("service")], takes_services=True)
 def undrain(args: Args) -> None:
     """Put drained instances back in service, and wait until they are healthy and get calls.
 

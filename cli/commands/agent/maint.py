@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.client import API_FLAGS, Api
+from cli.api.own_agent import flag_values, needs_own_agent
 from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy
 from cli.errors import UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line
+from cli.terminal.rows import print_if_json
 
 NODE_CHECK = "_node_maintenance"
 SERVICE_CHECK = "_service_maintenance:"
@@ -26,6 +28,7 @@ commands = Commands()
     *API_FLAGS,
     example="-enable -service web-1 -reason 'kernel upgrade'",
 )
+@needs_own_agent(flag_values("service"))
 def maint(args: Args) -> None:
     """Enable or disable maintenance mode, which removes a node or service from DNS and from healthy instances.
 
@@ -42,8 +45,7 @@ def maint(args: Args) -> None:
         raise UsageError("lictor maint: -service needs -enable or -disable")
     api = Api.of(args)
     if not (enable or disable):
-        args.reject([JSON_FLAG], "needs -enable or -disable")
-        _print_status(api)
+        _print_status(args, api)
         return
     service = args.text("service")
     with reporting_changes(args, lambda: stored(api, lambda api: api.agent.checks({"filter": _IN_MAINTENANCE}))):
@@ -68,12 +70,14 @@ def _note_open_calls(api: Api, instance: str) -> None:
         note("No request or TCP connection from the mesh remains open.")
 
 
-def _print_status(api: Api) -> None:
+def _print_status(args: Args, api: Api) -> None:
     checks = [
         check
         for check in api.agent.checks().rows().values()
         if check["CheckID"] == NODE_CHECK or check["CheckID"].startswith(SERVICE_CHECK)
     ]
+    if print_if_json(args, checks):
+        return
     if not checks:
         note("Neither this agent's node nor any of its services is in maintenance mode.")
     for check in checks:

@@ -21,6 +21,8 @@ from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import HCL, expand_paths, source_name
 from cli.terminal.output import Styled, echo, note, output_name, print_json
+from cli.terminal.output_files import write_output
+from cli.terminal.rows import JSON_FORMAT, format_of
 from node.api.desired_state.batches import separates_related, split_batches
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, summary
 from node.api.desired_state.rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, parse_rows, to_document
@@ -212,6 +214,7 @@ def _with_hint(error: Rejected) -> UserFacingError:
     "export",
     Flag("o", "output file (default: stdout)", "FILE"),
     Flag("format", "hcl, yaml or json (default: from the output file's extension, else hcl)", "FORMAT"),
+    JSON_FORMAT,
     *QUERY_FLAGS,
     arguments="[KIND…]",
     example="-o mesh.yaml intentions config",
@@ -224,7 +227,7 @@ def export(args: Args) -> None:
     if unknown := [word for word in args.positional if word not in EXPORTED]:
         raise UsageError(f"lictor export: unknown kind {unknown[0]!r}; known: {', '.join(EXPORTED)}")
     target = args.text("o", "-")
-    kind = args.text("format") or SUFFIXES.get(Path(output_name() if target == "-" else target).suffix, HCL)
+    kind = format_of(args) or SUFFIXES.get(Path(output_name() if target == "-" else target).suffix.lower(), HCL)
     if kind not in SUFFIXES.values():
         raise UsageError(f"lictor export: -format must be hcl, yaml or json, not {kind!r}")
     rows = export_rows(Api.of(args), args.positional)
@@ -232,8 +235,5 @@ def export(args: Args) -> None:
     if target == "-":
         echo(text, end="")
         return
-    try:
-        Path(target).write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise CliError(f"cannot write {target}: {error.strerror}") from None
+    write_output(Path(target), [text.encode()])
     note(f"{len(rows)} rows written to {target}")

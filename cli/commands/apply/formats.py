@@ -40,7 +40,7 @@ def parse_documents(text: str, path: str) -> list[dict[str, Any]]:
     detected_format = _detect_format(text)
     if not text.replace("---", "").strip():
         raise EmptyFile(name, f"is empty: it must contain {', '.join(SECTIONS)}")
-    kind = SUFFIXES.get(Path(path).suffix) or detected_format
+    kind = SUFFIXES.get(Path(path).suffix.lower()) or detected_format
     documents: list[Any] = []
     if detected_format != kind:
         with contextlib.suppress(UsageError):  # the content may not match the file extension

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
+from cli.api.own_agent import needs_own_agent
 from cli.commands.catalog import exported_services
 from cli.commands.catalog.command import not_registered
 from cli.commands.catalog.health import INSTANCE_COLUMNS, instance_rows
@@ -128,9 +129,14 @@ def register(args: Args) -> None:
         warn_about_upstream_ports(client, definition)
 
 
+def _ids_to_deregister(args: Args) -> list[str]:
+    return [service_id(d) for path in args.positional for d in read_definitions(path)] or [args.text("id")]
+
+
 @commands.add(
     "services deregister", Flag("id", "the instance's id", "ID"), *API_FLAGS, arguments="[FILE…]", example="-id web"
 )
+@needs_own_agent(_ids_to_deregister)
 def deregister(args: Args) -> None:
     """Deregister a service and its sidecar."""
     if bool(args.positional) == args.given("id"):
@@ -139,7 +145,7 @@ def deregister(args: Args) -> None:
         raise UsageError(
             f"there is no definition file {missing}. To deregister by id: lictor services deregister -id {missing}"
         )
-    ids = [service_id(d) for path in args.positional for d in read_definitions(path)] or [args.text("id")]
+    ids = _ids_to_deregister(args)
     api = Api.of(args)
     for item in ids:
         api.agent.deregister_service(item)

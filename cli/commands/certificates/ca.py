@@ -9,7 +9,7 @@ from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_bytes, read_object, source_name
 from cli.terminal.output import echo, note, one_line, print_json, print_table
-from cli.terminal.rows import print_if_json
+from cli.terminal.rows import ALWAYS_JSON, print_if_json
 from node.errors import Refused
 
 commands = Commands()
@@ -85,7 +85,7 @@ def uninstall(args: Args) -> None:
     echo("Uninstalled: certificates no longer chain to an external CA")
 
 
-@commands.add("ca get-config", *QUERY_FLAGS, example="> ca.json")
+@commands.add("ca get-config", ALWAYS_JSON, *QUERY_FLAGS, example="> ca.json")
 def get_config(args: Args) -> None:
     """Print the CA's configuration."""
     print_json(Api.of(args).ca.configuration().fetch())

@@ -13,6 +13,7 @@ import msgspec
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import token_file_of
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
+from cli.api.own_agent import flag_values, needs_own_agent
 from cli.commands.connect import envoy, expose, shared
 from cli.commands.connect import proxy as proxy_command
 from cli.commands.connect import redirect as redirect_command
@@ -25,6 +26,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
+from cli.terminal.rows import PRINT_JSON, print_if_json
 from node.api.client.client import ApiClient
 from node.host.process_state.status import SHARED_PROXY, SIDECAR
 from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
@@ -252,6 +254,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
     example="-service-id web-1 -upstreams db:5432 -- ./web",
 )
 @serving_output()
+@needs_own_agent(flag_values("service-id", "sidecar-for"))
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance, or those of several."""
     apply_log_format(args)
@@ -384,9 +387,11 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
 @commands.add(
     "connect env",
     Flag("service-id", "the service instance that the sidecar serves", "ID", required=True),
+    PRINT_JSON,
     *API_FLAGS,
     example="-service-id web-1",
 )
+@needs_own_agent(flag_values("service-id"))
 def env(args: Args) -> None:
     """Print the environment variables with an app's upstream addresses."""
     instance = args.text("service-id")
@@ -403,7 +408,9 @@ def env(args: Args) -> None:
         )
         for upstream in upstreams
     }
-    print("\n".join(shell_exports(environment(addresses))))
+    variables = environment(addresses)
+    if not print_if_json(args, variables):
+        print("\n".join(shell_exports(variables)))
 
 
 @commands.add(

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
+from cli.api.own_agent import flag_values, needs_own_agent
 from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
@@ -329,6 +330,7 @@ def _admin(args: Args, *, fixed_port: bool) -> Admin:
     )
 
 
+@needs_own_agent(flag_values("sidecar-for", "proxy-id"))
 def envoy(args: Args) -> int:
     """Run Envoy until a signal, or print its bootstrap; with ``-gateway`` run a built-in gateway."""
     if args.given("envoy-ready-bind-port"):

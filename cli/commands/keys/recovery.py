@@ -136,13 +136,14 @@ def _management_secret(tokens: list[Token], ring: KeyRing) -> str:
 
 def _write(contents: dict[Path, bytes]) -> None:
     """Write files that only their owner can read, unless one exists with other content."""
-    from node.host.files import write_private
+    from cli.terminal.output_files import write_secret
+    from node.host.files import is_stream
 
     try:
         for path, data in contents.items():
-            if path.exists() and path.read_bytes() != data:
+            if path.exists() and not is_stream(path) and path.read_bytes() != data:
                 raise CliError(f"{path} already exists with other content: move it away, or choose another place")
         for path, data in contents.items():
-            write_private(path, data)
+            write_secret(path, data)
     except OSError as error:
         raise CliError(f"cannot write {error.filename}: {error.strerror}") from None

@@ -15,7 +15,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import read_bytes
 from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_value
-from cli.terminal.rows import print_if_json
+from cli.terminal.rows import ALWAYS_JSON, print_if_json
 from raftstate.model.values.input_warnings import warn
 
 if TYPE_CHECKING:
@@ -179,7 +179,7 @@ def delete(args: Args) -> None:
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
-@commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
+@commands.add("kv export", ALWAYS_JSON, *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
 def export(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON.
 

@@ -11,10 +11,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from cli.api.client import QUERY_FLAGS, Api
+from cli.api.own_agent import flag_values, needs_own_agent
 from cli.commands.kv.lock import program
 from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool
 from cli.terminal.output import note, print_json
+from cli.terminal.rows import ALWAYS_JSON
 from node.api.client.client import ROUTES
 from node.api.client.errors import ApiError
 from node.api.client.subject import Read
@@ -174,11 +176,13 @@ def run_handler(command: Sequence[str], index: int, state: Any, run: _Run = _run
     Flag("state", "for -type checks: only checks with this status (default any)", "STATUS"),
     Flag("name", "for -type event: only events with this name", "NAME"),
     Flag("shell", "run CMD in a shell (default: only if it is one string with spaces)", switch=True),
+    ALWAYS_JSON,
     *QUERY_FLAGS,
     rest=True,
     program_after=0,
     example="-type service -service web -passingonly true ./update-backends",
 )
+@needs_own_agent(flag_values("service-id"))
 def watch(args: Args) -> None:
     """Print the current state, or run CMD with the state now and after each change.
 

@@ -15,6 +15,7 @@ from cli.local.chaos.history import READ, SLOW_S, History
 from cli.local.cluster.ports import port_offset
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo
+from cli.terminal.output_files import write_output
 
 if TYPE_CHECKING:
     from cli.local.chaos.runner import Options
@@ -81,7 +82,7 @@ def run(args: Args) -> int:
     out = Path(args.text("out", f"chaos-{options.seed}"))
     _prepare_output(out)  # before the run, so that its results are not lost
     if args.given("dir"):
-        return _run_and_check(args, Topology(Layout(Path(args.text("dir")))), options, out)
+        return _run_and_check(args, Topology(Layout(Path(args.text("dir"))).discovered()), options, out)
     with tempfile.TemporaryDirectory(prefix="lictor-chaos-", ignore_cleanup_errors=True) as scratch:
         return _run_on_new_cluster(args, Path(scratch) / "cluster", options, out)
 
@@ -273,11 +274,11 @@ def _run_and_check(args: Args, topology: Topology, options: Options, out: Path) 
     lines += servers + failures
     if not report.passed:
         failures.append("FAILED: see the report on Lictor's servers.")
-    (out / "report.txt").write_text("\n".join(lines) + "\n")
+    write_output(out / "report.txt", [f"{line}\n".encode() for line in lines])
     svg = draw(history, [*(item.name for item in workloads if item.command), *topology.servers], slow_s)
-    (out / "timeline.svg").write_text(svg)
-    (out / "timeline.html").write_text(page(history, slow_s, svg, servers, failures), encoding="utf-8")
-    (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(history)))
+    write_output(out / "timeline.svg", [svg.encode()])
+    write_output(out / "timeline.html", [page(history, slow_s, svg, servers, failures).encode()])
+    write_output(out / "history.json", [msgspec.json.format(msgspec.json.encode(history))])
     echo("\n".join(lines))
     echo(f"Timeline: {out / 'timeline.html'}   history: {out / 'history.json'}")
     return 1 if failures else 0

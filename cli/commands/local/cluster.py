@@ -3,42 +3,44 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from cli.api.connection import setting
+from cli.api.connection import given_token, setting
 from cli.api.local_nodes import DIR_VARIABLE
 from cli.commands.local import datacenters as datacenter_commands
-from cli.commands.local import faults
+from cli.commands.local import down, faults, logs
+from cli.commands.local.leaders import with_former_leader
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
     cluster_dir_flag,
     dir_argument_of,
+    directory_of,
     federation_of,
     layout_of,
     supervisor_of,
+    supervisors_of,
     targets_of,
 )
+from cli.commands.local.tables import NODE_COLUMNS, node_row
+from cli.commands.local.watch import watch
 from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.call_faults import CallFaults
-from cli.local.cluster.datacenters import Datacenters, full_name, remove_all
+from cli.local.cluster.datacenters import Datacenters, full_name
 from cli.local.cluster.layout import Layout, Plan, tables_of, write_plan
 from cli.local.cluster.mesh import Mesh, WorkloadStatus
-from cli.local.cluster.ownership import remove
+from cli.local.cluster.ownership import disown, remove
 from cli.local.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
-from cli.local.cluster.processes import DEAD, PAUSED, forget_children, stop_all
+from cli.local.cluster.processes import DEAD, PAUSED, forget_children
 from cli.local.cluster.settling import settle
-from cli.local.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, Supervisor
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo, has_colours, note, print_json, print_table
-from proxy.logs.console import escape_controls
 
 DEFAULT_SERVERS = 3
 DEFAULT_CLIENTS = 2
-_FOLLOW_POLL_S = 0.2
 
 commands = Commands()
 
@@ -101,7 +103,7 @@ def up(args: Args) -> None:
 
 def _federation_to_start(args: Args) -> Datacenters | None:
     """Return the datacenters that the directory has or the flags ask for; None for a single cluster."""
-    layout = layout_of(args)
+    layout = directory_of(args)
     count = args.number("datacenters", 1)
     existing = len(layout.datacenters) or int(layout.exists)
     advice = "Use another -dir, or lictor cluster down -remove first"
@@ -112,6 +114,7 @@ def _federation_to_start(args: Args) -> Datacenters | None:
     if count != 1 and not existing:
         offset = args.value("port-offset") if args.given("port-offset") else 0
         plan = Plan(*_node_counts(args), offset or 0, args.boolean("ipv6"))
+        _set_apart(layout)
         datacenter_commands.create(layout, plan, count, auto_ports=offset is None)
     if federation := federation_of(args):
         _reject_conflicting_flags(args, next(iter(federation.supervisors.values())))
@@ -125,7 +128,7 @@ def _node_counts(args: Args) -> tuple[int, int]:
 def _from_file(args: Args) -> Supervisor:
     from cli.local.cluster.user_config import adopt, new_placement
 
-    layout = layout_of(args)
+    layout = directory_of(args)
     file = Path(args.text("config"))
     flags = [flag for flag in ("servers", "clients", "ipv6") if args.given(flag)]
     if flags and tables_of(file).get("nodes"):
@@ -135,9 +138,10 @@ def _from_file(args: Args) -> Supervisor:
     else:
         offset = args.value("port-offset") if args.given("port-offset") else 0
         plan = Plan(*_node_counts(args), offset or 0, args.boolean("ipv6"))
+        _set_apart(layout, file)
         placement = new_placement(layout, file, plan, auto_ports=offset is None)
     adopt(layout, file, placement, has_token=_has_token(args))
-    supervisor = supervisor_of(args)
+    supervisor = Supervisor(layout, token=given_token(args))
     _reject_conflicting_flags(args, supervisor)
     return supervisor
 
@@ -148,14 +152,19 @@ def _has_token(args: Args) -> bool:
 
 def _from_flags(args: Args) -> Supervisor:
     layout = layout_of(args)
+    if layout.found_config and not any(_conflicts(args, supervisor := supervisor_of(args))):
+        note(f"Note: using {layout.config}, whose nodes have data. For an empty cluster, use another -dir")
+        return supervisor
+    layout = directory_of(args)
     if layout.exists:
-        supervisor = supervisor_of(args)
+        supervisor = Supervisor(layout, token=given_token(args))
         _reject_conflicting_flags(args, supervisor)
         return supervisor
     plan = _plan(args)
+    _set_apart(layout)
     write_plan(layout, plan)
     try:
-        supervisor = supervisor_of(args)
+        supervisor = Supervisor(layout, token=given_token(args))
         require_free_ports(supervisor.config.nodes.values())
     except PortsInUse as error:
         remove(layout)  # the next attempt may choose other ports
@@ -165,6 +174,16 @@ def _from_flags(args: Args) -> Supervisor:
         remove(layout)
         raise
     return supervisor
+
+
+def _set_apart(layout: Layout, file: Path | None = None) -> None:
+    """Keep a new cluster apart from one that ``lictor agent`` has started for its directory."""
+    found = layout.discovered()
+    if found.found_config is None or (file is not None and file.resolve() == found.config.resolve()):
+        return
+    disown(found)
+    if file is None:
+        note(f"Warning: this is a new, empty cluster, because the flags differ from {found.config}, which has data")
 
 
 def _mesh(supervisor: Supervisor) -> Mesh:
@@ -272,26 +291,33 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
 
 
 @commands.add(
-    "cluster status", cluster_dir_flag, Flag("json", "print JSON", switch=True), *TOKEN_FLAGS, example="-json"
+    "cluster status",
+    cluster_dir_flag,
+    Flag("json", "print JSON", switch=True),
+    Flag("watch", "show a live table and events until Ctrl-C; into a pipe, print only the events", switch=True),
+    *TOKEN_FLAGS,
+    example="-watch",
 )
 def status(args: Args) -> int:
     """Show the status of every node, service and gateway (exit code 1 if one is not running)."""
+    if args.boolean("watch"):
+        watch(supervisors_of(args), as_json=args.boolean("json"))
+        return 0
     if federation := federation_of(args):
         return datacenter_commands.status(
             federation, dir_argument_of(federation.layout), as_json=args.boolean("json")
         )
     supervisor = supervisor_of(args)
-    nodes = supervisor.status()
+    nodes = supervisor.status(asks_clients=args.boolean("json"))
     workloads = _mesh(supervisor).status()
     states = {node.name: node.state for node in nodes} | {workload.name: workload.state for workload in workloads}
     if args.boolean("json"):
         print_json([*map(asdict, nodes), *map(asdict, workloads)])
     else:
-        rows = [
-            (o.name, o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http) for o in nodes
-        ]
-        print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
+        print_table(NODE_COLUMNS, map(node_row, nodes))
         _print_workloads(workloads)
+        if reason := supervisor.lost_quorum():
+            note(f"The quorum is lost: {reason}")
         _note_stopped(supervisor, states)
         _note_partition(supervisor.layout, supervisor.partitioned_nodes())
         heal_command = f"lictor cluster heal{dir_argument_of(supervisor.layout)}"
@@ -312,14 +338,18 @@ def status(args: Args) -> int:
     example="leader",
 )
 def start(args: Args) -> None:
-    """Start stopped nodes, services or gateways."""
+    """Start stopped nodes, services or gateways.
+
+    After lictor cluster kill leader, the NAME leader stands for the server that was killed.
+    """
+    args = with_former_leader(args, DEAD)
     wait = not args.boolean("no-wait")
     if federation := federation_of(args):
         targets = federation.find_all(args.positional)
         started = datacenter_commands.start(federation, targets, wait=wait)
         for target in targets:
             if target not in started:
-                echo(f"{full_name(target)} is already running.")
+                _note_not_started(*target, full_name(target))
         return
     supervisor = supervisor_of(args)
     names = supervisor.find_all(args.positional)
@@ -333,7 +363,14 @@ def start(args: Args) -> None:
         forget_children()
     for name in names:
         if name not in started_names:
-            echo(f"{name} is already running.")
+            _note_not_started(supervisor, name, name)
+
+
+def _note_not_started(supervisor: Supervisor, name: str, label: str) -> None:
+    if supervisor.state(name) == PAUSED:
+        echo(f"{label} is paused. Next: lictor cluster resume {name}{dir_argument_of(supervisor.layout)}")
+    else:
+        echo(f"{label} is already running.")
 
 
 @commands.add("cluster restart", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="api")
@@ -372,70 +409,5 @@ def wait(args: Args) -> None:
 
 
 commands |= faults.commands
-
-
-@commands.add(
-    "cluster logs",
-    cluster_dir_flag,
-    Flag("f", "follow the log", switch=True),
-    Flag("n", "how many lines (default 40)", "N", parse=whole_number),
-    *TOKEN_FLAGS,
-    arguments="NAME",
-    example="-f server-1",
-)
-def logs(args: Args) -> None:
-    """Print the end of the log of a node, a service instance or a gateway."""
-    if federation := federation_of(args):
-        (supervisor, name), *others = federation.find_all(args.positional)
-        if others:
-            raise UsageError(f"name one node, such as {full_name((supervisor, name))}")
-    else:
-        supervisor = supervisor_of(args)
-        name = supervisor.find(args.positional[0])
-    path = supervisor.layout.log(name)
-    position = path.stat().st_size if path.exists() else 0
-    echo(supervisor.log_tail(name, args.number("n", 40)))
-    while args.boolean("f"):
-        if path.exists() and path.stat().st_size > position:
-            with path.open("rb") as file:
-                file.seek(position)
-                data = file.read()
-            position += len(data)
-            echo(escape_controls(data.decode("utf-8", "replace")), end="")
-        time.sleep(_FOLLOW_POLL_S)
-
-
-@commands.add(
-    "cluster down", cluster_dir_flag, Flag("remove", "delete the cluster's data too", switch=True), example="-remove"
-)
-def down(args: Args) -> None:
-    """Stop every node, service and gateway."""
-    layout = layout_of(args)
-    killed_names = []
-    datacenters = layout.datacenters
-    for cluster in datacenters.values() or [layout]:
-        for names in _stop_order(cluster):
-            killed_names += stop_all(
-                {name: cluster.pid(name) for name in names}, STOP_TIMEOUT_S, cluster.stop_signals
-            )
-    if killed_names:
-        echo(f"Killed after a timeout: {', '.join(killed_names)}")
-    is_removed = args.boolean("remove") and (remove_all if datacenters else remove)(layout)
-    echo(f"The cluster in {layout.directory} is down" + (", its data removed." if is_removed else "."))
-    if args.boolean("remove") and not is_removed:
-        note(f"Nothing was removed, because lictor cluster up has created nothing in {layout.directory}.")
-
-
-def _stop_order(layout: Layout) -> list[list[str]]:
-    """Return the groups to stop, in order: workloads, client agents, servers.
-
-    Each group needs the next one to deregister.
-    """
-    try:
-        servers = Supervisor(layout).servers
-    except UserFacingError:
-        if not layout.exists:
-            raise
-        servers = []  # stop the processes even if the file has since been corrupted or deleted
-    workloads = [workload.name for workload in layout.workloads]
-    return [workloads, [name for name in layout.processes() if name not in (*workloads, *servers)], servers]
+commands |= logs.commands
+commands |= down.commands

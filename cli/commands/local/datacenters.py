@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 
+from cli.commands.local.tables import NODE_COLUMNS, node_row
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.datacenters import PORT_STEP, Datacenters, Target, full_name, plans_of, remove_all, write_plans
 from cli.local.cluster.layout import FEDERATION_KEY, Layout, Plan
@@ -83,11 +84,7 @@ def status(federation: Datacenters, dir_argument: str, *, as_json: bool) -> int:
         ]
         print_json([*node_rows, *link_rows])
     else:
-        rows = [
-            (f"{o.name}.{name}", o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http)
-            for name, o in nodes
-        ]
-        print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
+        print_table(NODE_COLUMNS, [node_row(node, f".{name}") for name, node in nodes])
         if links:
             echo()
             print_table(

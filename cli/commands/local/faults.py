@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 
+from cli.commands.local.leaders import report_successors, with_current_leader, with_former_leader
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
@@ -12,12 +14,13 @@ from cli.commands.local.selection import (
     federation_of,
     layout_of,
     supervisor_of,
+    supervisors_of,
     targets_of,
 )
 from cli.errors import UsageError
 from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
-from cli.local.cluster.processes import DEAD, PAUSED
+from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth, expand_servers
 from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
@@ -38,18 +41,25 @@ def _for_each_process(args: Args, action: Callable[[Supervisor, str], None], pas
 
 @commands.add("cluster kill", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def kill(args: Args) -> None:
-    """Kill nodes, services or gateways (SIGKILL)."""
-    _for_each_process(args, Supervisor.kill, "Killed")
+    """Kill nodes, services or gateways (SIGKILL).
+
+    On a terminal, killing the leader also waits for its successor.
+    """
+    _for_each_process(with_current_leader(args), Supervisor.kill, "Killed")
+    if sys.stdout.isatty():
+        report_successors(args)
 
 
 @commands.add("cluster stop", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="api-1")
 def stop(args: Args) -> None:
     """Stop nodes, services or gateways gracefully (SIGTERM)."""
-    _for_each_process(args, _stop, "Stopped")
+    _for_each_process(with_current_leader(args), _stop, "Stopped")
 
 
 def _stop(supervisor: Supervisor, name: str) -> None:
     supervisor.require_own_process(name)
+    if supervisor.state(name) == DEAD:
+        note(f"Note: {name} was not running")
     if supervisor.stop([name]):
         note(f"Warning: {name} did not exit within {STOP_TIMEOUT_S:g} s, and was killed. See its stop_signal")
 
@@ -57,23 +67,29 @@ def _stop(supervisor: Supervisor, name: str) -> None:
 @commands.add("cluster pause", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def pause(args: Args) -> None:
     """Pause nodes, services or gateways (SIGSTOP)."""
-    _for_each_process(args, Supervisor.pause, "Paused")
+    _for_each_process(with_current_leader(args), Supervisor.pause, "Paused")
 
 
 @commands.add("cluster resume", *DIR_AND_TOKEN_FLAGS, arguments="[NAME…]", example="leader")
 def resume(args: Args) -> None:
     """Resume paused nodes, services or gateways (SIGCONT); without a name, all of them."""
     if args.positional:
-        _for_each_process(args, Supervisor.resume, "Resumed")
+        _for_each_process(with_former_leader(args, PAUSED), _resume, "Resumed")
         return
     federation = federation_of(args)
-    supervisors = list(federation.supervisors.values()) if federation else [supervisor_of(args)]
+    supervisors = supervisors_of(args)
     paused = [(supervisor, name) for supervisor in supervisors for name in _processes_in(PAUSED, supervisor)]
     for supervisor, name in paused:
         supervisor.resume(name)
         echo(f"Resumed {full_name((supervisor, name)) if federation else name}")
     if not paused:
         echo("Nothing is paused.")
+
+
+def _resume(supervisor: Supervisor, name: str) -> None:
+    if supervisor.state(name) == RUNNING:
+        note(f"Note: {name} was not paused")
+    supervisor.resume(name)
 
 
 def _processes_in(state: str, supervisor: Supervisor) -> list[str]:
@@ -139,7 +155,7 @@ def slow(args: Args) -> None:
 def heal(args: Args) -> None:
     """Undo every partition, slow disk and slow link, and every fault between services."""
     federation = federation_of(args)
-    supervisors = list(federation.supervisors.values()) if federation else [supervisor_of(args)]
+    supervisors = supervisors_of(args)
     for supervisor in supervisors:
         supervisor.heal()
         if args.boolean("nodes"):

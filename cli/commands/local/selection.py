@@ -18,6 +18,11 @@ DIR_AND_TOKEN_FLAGS = (cluster_dir_flag, *TOKEN_FLAGS)
 
 def layout_of(args: Args) -> Layout:
     """Return the paths of the selected cluster."""
+    return directory_of(args).discovered()
+
+
+def directory_of(args: Args) -> Layout:
+    """Like `layout_of`, with only what ``lictor cluster up`` has recorded."""
     return Layout(Path(args.text("dir") or default_directory()))
 
 
@@ -28,8 +33,14 @@ def supervisor_of(args: Args) -> Supervisor:
 
 def federation_of(args: Args) -> Datacenters | None:
     """Return the datacenters in the directory, if it has several."""
-    layout = layout_of(args)
+    layout = directory_of(args)
     return Datacenters(layout, given_token(args)) if layout.datacenters else None
+
+
+def supervisors_of(args: Args) -> list[Supervisor]:
+    """Return the selected cluster, or each of its datacenters."""
+    federation = federation_of(args)
+    return list(federation.supervisors.values()) if federation else [supervisor_of(args)]
 
 
 def targets_of(args: Args) -> list[tuple[Target, str]]:

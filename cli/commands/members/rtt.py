@@ -9,6 +9,7 @@ from cli.api.client import QUERY_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
+from cli.terminal.rows import PRINT_JSON, print_if_json
 
 if TYPE_CHECKING:
     from node.api.client.results import Coordinate
@@ -27,7 +28,12 @@ def distance_s(first: Coordinate, second: Coordinate) -> float:
     return adjusted if adjusted > 0 else distance
 
 
-def _wan_rtt(api: Api, names: list[str]) -> None:
+def _print(args: Args, names: list[str], rtt_s: float, network: str) -> None:
+    if not print_if_json(args, {"Nodes": names, "RTTMs": rtt_s * 1000}):
+        echo(f"Estimated {names[0]} <-> {names[1]} rtt: {rtt_s * 1000:.3f} ms (using {network} coordinates)")
+
+
+def _wan_rtt(args: Args, api: Api, names: list[str]) -> None:
     """Print the measured round-trip time between this datacenter and a server of another."""
     federation = api.catalog.wan_coordinates().fetch()
     own = api.agent.info().fetch()["Config"]
@@ -38,8 +44,7 @@ def _wan_rtt(api: Api, names: list[str]) -> None:
     for row in federation:
         for item in row["Coordinates"]:
             if f"{item['Node']}.{row['Datacenter']}".lower() == remote[0].lower():
-                rtt_ms = item["Coord"]["Height"] * 1000
-                echo(f"Estimated {names[0]} <-> {names[1]} rtt: {rtt_ms:.3f} ms (using WAN coordinates)")
+                _print(args, names, item["Coord"]["Height"], "WAN")
                 return
     raise CliError(f"{remote[0]} is not a reachable server. See: lictor members -wan")
 
@@ -47,6 +52,7 @@ def _wan_rtt(api: Api, names: list[str]) -> None:
 @commands.add(
     "rtt",
     Flag("wan", "measure the round trip to a server of another datacenter (NODE.DATACENTER)", switch=True),
+    PRINT_JSON,
     *QUERY_FLAGS,
     arguments="NODE [NODE]",
     example="web-1 db-1",
@@ -58,7 +64,7 @@ def rtt(args: Args) -> None:
     """
     api = Api.of(args)
     if args.boolean("wan"):
-        _wan_rtt(api, list(args.positional))
+        _wan_rtt(args, api, list(args.positional))
         return
     local_node = [] if len(args.positional) > 1 else [str(api.agent.info().fetch()["Config"]["NodeName"])]
     names = [*args.positional, *local_node]
@@ -72,6 +78,4 @@ def rtt(args: Args) -> None:
                 "with PUT /v1/coordinate/update, or use ping"
             )
     first, second = (coordinates[name.lower()] for name in names)
-    echo(
-        f"Estimated {names[0]} <-> {names[1]} rtt: {distance_s(first, second) * 1000:.3f} ms (using LAN coordinates)"
-    )
+    _print(args, names, distance_s(first, second), "LAN")

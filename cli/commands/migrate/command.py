@@ -25,6 +25,7 @@ from cli.commands.setup.backups import RECOVERY_FILE
 from cli.errors import EXIT_FAILED, CliError, PermanentError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo
+from cli.terminal.rows import PRINT_JSON, print_if_json
 from node.errors import NodeError
 from node.migration import handover
 from node.migration.clusters import Consul, Lictor, StatusSource
@@ -111,7 +112,7 @@ def follow(args: Args) -> None:
         Follower(on_server.server_record(), lictor_host).run()
 
 
-@commands.add("migrate check", *_CLUSTER_FLAGS, example=_FROM)
+@commands.add("migrate check", PRINT_JSON, *_CLUSTER_FLAGS, example=_FROM)
 def check(args: Args) -> int:
     """List what prevents a live migration from Consul, and what Lictor would treat differently.
 
@@ -119,6 +120,8 @@ def check(args: Args) -> int:
     """
     consul, lictor = _clusters(args)
     findings = check_migration(consul, lictor, after_start=not args.given("from"))
+    if print_if_json(args, {"Blockers": findings.blockers, "Differences": findings.differences}):
+        return EXIT_FAILED if findings.blockers else 0
     print_findings(findings)
     if findings.blockers:
         return EXIT_FAILED

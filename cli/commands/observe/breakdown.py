@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from cli.api.client import Api
-from cli.commands.observe.screen import live_table, plain_text
 from cli.errors import CliError
 from cli.terminal.output import Styled, echo, one_line, print_table
+from cli.terminal.screen import live_table, plain_text
 from raftstate.model.values.pod_identity import display_name, mesh_name, parse_account
 
 if TYPE_CHECKING:

@@ -6,13 +6,11 @@ import codecs
 from collections.abc import Iterable, Iterator
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.own_agent import needs_own_agent
 from cli.errors import CliError
-from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.flags import Args, Commands
+from cli.terminal.log_flags import JSON_LINES, level_flag, log_flags
 from cli.terminal.output import echo
-
-LEVELS = ("trace", "debug", "info", "warn", "err")
-
-_LEVEL = Flag("log-level", f"minimum log level: {', '.join(LEVELS)} (default info)", "LEVEL")
 
 commands = Commands()
 
@@ -34,12 +32,10 @@ def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
         yield partial_line
 
 
-@commands.add(
-    "monitor", _LEVEL, Flag("log-json", "print JSON lines", switch=True), *API_FLAGS, example="-log-level debug"
-)
+@commands.add("monitor", level_flag("info"), JSON_LINES, *API_FLAGS, example="-log-level debug")
 def monitor(args: Args) -> int:
     """Stream the agent's log until Ctrl-C."""
-    format_params = {"logjson": "true"} if args.boolean("log-json") else {}
+    format_params = {"logjson": "true"} if args.boolean("json") else {}
     for line in log_lines(Api.of(args), args.text("log-level", "info"), **format_params):
         echo(line)
     raise CliError("the agent closed the log stream: it stopped or restarted")
@@ -47,24 +43,29 @@ def monitor(args: Args) -> int:
 
 @commands.add(
     "logs",
-    Flag("follow", "keep streaming new lines until Ctrl-C", switch=True),
-    Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole_number),
-    _LEVEL,
+    *log_flags("how many lines, up to 1000 (default 100)", "info"),
     *API_FLAGS,
     arguments="[SERVICE]",
     example="-follow -log-level warn edge",
 )
+@needs_own_agent(lambda args: args.positional, takes_services=True)
 def logs(args: Args) -> None:
     """Show the last lines of the log of the agent, or of a sidecar or gateway.
 
     SERVICE names a service, instance or gateway on the host of the agent you connect to. The agent keeps the last 300
     lines of each proxy, even after it has exited, until the agent restarts.
     """
-    follow = args.boolean("follow")
-    follow_params = {} if args.boolean("follow") else {"follow": "false"}
     proxy = {"proxy": args.positional[0]} if args.positional else {}
-    lines = str(args.number("lines", 100))
-    for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **follow_params, **proxy):
+    show_log(Api.of(args), args, level=args.text("log-level", "info"), lines=100, **proxy)
+
+
+def show_log(api: Api, args: Args, *, level: str, lines: int, **params: str) -> None:
+    """Print a log as the flags of `log_flags` specify. ``lines`` is the default for that flag."""
+    if not args.boolean("follow"):
+        params["follow"] = "false"
+    if args.boolean("json"):
+        params["logjson"] = "true"
+    for line in log_lines(api, level, recent=str(args.number("lines", lines)), **params):
         echo(line)
-    if follow:
+    if args.boolean("follow"):
         raise CliError("the agent closed the log stream: it stopped or restarted")

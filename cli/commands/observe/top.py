@@ -12,9 +12,9 @@ from cli.api.client import API_FLAGS, Api
 from cli.commands.observe import breakdown
 from cli.commands.observe.breakdown import figure_cells, latency_cell, rate_cell
 from cli.commands.observe.overview import HIDDEN_SIDECARS, NO_SIDECARS
-from cli.commands.observe.screen import live_table, plain_text, show_live
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
+from cli.terminal.screen import live_table, plain_text, show_live
 from node.observability.traffic.plaintext import permissive_services
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.address import host_port

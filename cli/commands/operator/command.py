@@ -54,7 +54,10 @@ def _healthy(server: AutopilotServer | AutopilotStateServer) -> str:
 
 @commands.add("operator raft list-peers", *READ_FLAGS, example="-stale")
 def list_peers(args: Args) -> None:
-    """List the servers. Unless all of them are alive, a last column shows the status of each."""
+    """List the servers.
+
+    Unless all of them are alive, a last column shows the status of each.
+    """
     api = Api.of(args)
     response = api.raft.configuration().fetch()
     if print_if_json(args, response):

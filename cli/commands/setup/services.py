@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
 from cli.api.client import API_FLAGS, Api
 from cli.api.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_address, proxy_token_file
+from cli.api.own_agent import needs_own_agent
 from cli.commands.catalog import services
 from cli.commands.setup import permissions
 from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
@@ -239,6 +240,7 @@ def _may_call(api: Api, service: str, destination: str) -> bool:
 
 
 @commands.add("services remove", JSON_FLAG, DATA_DIR_FLAG, *_FLAGS, arguments="ID", example="web")
+@needs_own_agent(lambda args: args.positional)
 def remove(args: Args) -> None:
     """Stop the sidecar of an instance that `lictor services add` has added, and deregister it.
 

@@ -34,6 +34,7 @@ from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.input.snapshot_files import read_snapshot, snapshot_blocks, write_snapshot
 from cli.terminal.output import called_as_consul, echo, note, print_json, print_table
+from cli.terminal.output_files import is_stdout
 from cli.terminal.progress import Progress
 from node.api.client.client import ROUTES
 from node.api.client.errors import ApiError
@@ -103,7 +104,8 @@ def _save(args: Args, path: Path) -> SnapshotHeader:
                 "keep that file, and run lictor status. Otherwise create one: lictor operator keys recovery-file FILE"
             )
         summary = write_snapshot(path, chunks, public_key if args.boolean("encrypt") else b"")
-    echo(f"Saved and verified snapshot to index {summary.header.index}: {path}")
+    report = note if is_stdout(path) else echo
+    report(f"Saved and verified snapshot to index {summary.header.index}: {path}")
     if args.text("data-dir"):
         note(requirement_of_state(public_key))
     elif requirement := requirement_of_cluster(api, encrypted=args.boolean("encrypt")):

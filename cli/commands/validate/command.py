@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ from cli.errors import EXIT_FAILED, CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import expand_paths, first_line, is_cluster_toml, parse_object, read_text
 from cli.terminal.output import echo, note
+from cli.terminal.rows import PRINT_JSON, print_if_json
 from node.api.desired_state.plan import merge_states
 from node.api.desired_state.rows import SECTIONS, Row, parse_rows
 from node.config.input.account_references import translate_document, translate_entry
@@ -42,7 +45,7 @@ def file_type(path: str, text: str) -> str:
     """
     from node.config.consul.keys import KEYS, OLD_NAMES, TABLES
 
-    if Path(path).suffix in (".yaml", ".yml"):
+    if Path(path).suffix.lower() in (".yaml", ".yml"):
         return "mesh"
     if not _rules_problem(text):
         return "rules"
@@ -163,8 +166,20 @@ def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     yield from parsed.problems
 
 
+def _is_cluster_file(path: str) -> bool:
+    """As in ``lictor agent``, a file without a known extension is identified by its content."""
+    suffix = Path(path).suffix.lower()
+    if suffix == ".toml":
+        return True
+    is_unknown = is_pipe(path) or (suffix not in (*SUFFIXES, ".yaml", ".yml") and os.path.isfile(path))
+    with suppress(UserFacingError):  # the caller reports it
+        return is_unknown and is_cluster_toml(read_text(path, FILE_BYTES_MAX))
+    return False
+
+
 @commands.add(
     "validate",
+    PRINT_JSON,
     Flag("quiet", "print nothing if everything is valid", switch=True),
     Flag("config-format", "treat all files as agent configuration: hcl or json", "FORMAT"),
     arguments="FILE|DIR…",
@@ -182,7 +197,7 @@ def validate(args: Args) -> int:
     problems: list[str] = []
     texts: dict[str, str] = {}
     for path in expand_paths(args.positional, () if args.given("config-format") else SUFFIXES):
-        if Path(path).suffix == ".toml" or (is_pipe(path) and is_cluster_toml(read_text(path, FILE_BYTES_MAX))):
+        if _is_cluster_file(path):
             problems += [f"{path}: {problem}" for problem in _cluster_problems(path)]
             continue
         try:
@@ -204,6 +219,8 @@ def validate(args: Args) -> int:
             f"{path}: {problem}" for path, text in texts.items() for problem in file_problems(path, text, rows)
         ]
         warn_of_routing_differences(rows)
+    if print_if_json(args, {"Valid": not problems, "Problems": problems}):
+        return EXIT_FAILED if problems else 0
     for problem in problems:
         note(problem)
     if not problems and not args.boolean("quiet"):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
 from cli.local.cluster.ownership import remove
-from cli.local.cluster.processes import DEAD, RUNNING
+from cli.local.cluster.processes import RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from node.waiting import polls
 from raftstate.model.values.address import host_port
@@ -87,9 +87,8 @@ class Datacenters:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for target in nodes:
             supervisor, name = target
-            if supervisor.state(name) != DEAD:
-                others = [other for other in nodes if (other in isolated) != (target in isolated)]
-                supervisor.block(name, [other[1] if other[0] is supervisor else full_name(other) for other in others])
+            others = [other for other in nodes if (other in isolated) != (target in isolated)]
+            supervisor.block(name, [other[1] if other[0] is supervisor else full_name(other) for other in others])
         for supervisor in self.supervisors.values():
             supervisor.layout.partition.write_text("\n".join(name for owner, name in isolated if owner is supervisor))
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import os
 import tomllib
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.api.local_nodes import ADDRESSES_FILE, PARTITION_FILE
-from cli.errors import CliError, UsageError
-from cli.local.cluster.processes import Process
+from cli.api.local_nodes import ADDRESSES_FILE, PARTITION_FILE, discovered_config
+from cli.errors import CliError, UsageError, UserFacingError
+from cli.local.cluster.processes import DEAD, Process
 from cli.local.cluster.record import Record, read_record
 from cli.local.cluster.workloads import Workload
 from node.config.local_cluster import Placement, Tables
@@ -37,15 +38,42 @@ class Layout:
     """The paths of a local cluster."""
 
     directory: Path
+    found_config: Path | None = None
+    """The file of nodes that were started with ``lictor agent``. See `discovered`."""
+    is_second: bool = False
+    """Whether those nodes share the directory with a stopped cluster of ``lictor cluster up``."""
+
+    def discovered(self) -> Layout:
+        """Return the cluster to act on: the recorded one, unless it is missing or stopped, and agents run another."""
+        if self.datacenters or (self.exists and self._is_running()):
+            return self
+        config = discovered_config(self.directory)
+        if config is None or not self.exists:
+            return Layout(self.directory, config.path if config else None)
+        with suppress(UserFacingError):
+            if config.data_dir.resolve() == self.load().data_dir.resolve():
+                return self
+        second = Layout(self.directory, config.path, is_second=True)
+        is_in_use = second.processes() or any(Process.using(node.data_dir) for node in config.nodes.values())
+        return second if is_in_use else self
+
+    def _is_running(self) -> bool:
+        processes = (Process.read(self.pid(name)) for name in self.processes())
+        return any(process and process.state() != DEAD for process in processes)
+
+    @property
+    def files(self) -> Path:
+        """The directory with the supervisor's own files."""
+        return self.directory / ".second" if self.is_second else self.directory
 
     @property
     def record_file(self) -> Path:
-        return self.directory / "cluster.json"
+        return self.files / "cluster.json"
 
     @property
     def claims_file(self) -> Path:
         """See `cli.local.cluster.ownership`."""
-        return self.directory / ".lictor-files"
+        return self.directory / (".lictor-second-files" if self.is_second else ".lictor-files")
 
     @property
     def is_generated(self) -> bool:
@@ -71,12 +99,12 @@ class Layout:
 
     @property
     def addresses(self) -> Path:
-        return self.directory / ADDRESSES_FILE
+        return self.files / ADDRESSES_FILE
 
     @property
     def faults(self) -> Path:
         """See `cli.local.cluster.call_faults`."""
-        return self.directory / "run" / "call-faults.json"
+        return self.files / "run" / "call-faults.json"
 
     @property
     def relay_port(self) -> int:
@@ -86,7 +114,9 @@ class Layout:
 
     @property
     def config(self) -> Path:
-        return Path(record.config) if (record := self.record) else self.directory / "cluster.toml"
+        if record := self.record:
+            return Path(record.config)
+        return self.found_config or self.directory / "cluster.toml"
 
     @property
     def exists(self) -> bool:
@@ -100,39 +130,44 @@ class Layout:
         return {path.parent.name: Layout(path.parent) for path in sorted(self.directory.glob("dc?/cluster.toml"))}
 
     def log(self, node: str) -> Path:
-        return self.directory / "logs" / f"{node}.log"
+        return self.files / "logs" / f"{node}.log"
 
     def pid(self, node: str) -> Path:
-        return self.directory / "run" / f"{node}.pid"
+        return self.files / "run" / f"{node}.pid"
 
     def token(self, workload: str) -> Path:
-        return self.directory / "run" / f"{workload}.token"
+        return self.files / "run" / f"{workload}.token"
 
     def proxy_file(self, workload: str) -> Path:
         """Return the ``-proxy`` file of a sidecar with automatic ports."""
-        return self.directory / "run" / f"{workload}.proxy.json"
+        return self.files / "run" / f"{workload}.proxy.json"
 
     def token_directory(self, proxy: str) -> Path:
         """Return the ``-token-dir`` of a shared proxy."""
-        return self.directory / "run" / f"{proxy}.tokens"
+        return self.files / "run" / f"{proxy}.tokens"
 
     def processes(self) -> list[str]:
         """Return the names of everything that has a pid file, whether or not it is still declared."""
-        return sorted(path.stem for path in (self.directory / "run").glob("*.pid") if Process.read(path))
+        return sorted(path.stem for path in (self.files / "run").glob("*.pid") if Process.read(path))
 
     @property
     def partition(self) -> Path:
         """The file that lists the nodes isolated by `lictor cluster partition`, one per line."""
-        return self.directory / PARTITION_FILE
+        return self.files / PARTITION_FILE
 
     @property
     def slowness(self) -> Path:
         """The file with the slow disks and links of `lictor cluster slow`."""
-        return self.directory / "run" / "slow.json"
+        return self.files / "run" / "slow.json"
+
+    @property
+    def former_leaders(self) -> Path:
+        """The file that lists the servers that were stopped under the name ``leader``, the latest first."""
+        return self.files / "run" / "former-leaders"
 
     def pending_block(self, name: str) -> Path:
-        """Return the file with the peers that a paused node must ignore once it is resumed."""
-        return self.directory / "run" / f"{name}.block"
+        """Return the file with the peers that a node must ignore, also once it is resumed or restarted."""
+        return self.files / "run" / f"{name}.block"
 
     def load(self) -> ClusterConfig:
         """Read the cluster's file. Raises UserFacingError."""

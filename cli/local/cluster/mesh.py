@@ -23,7 +23,7 @@ from cli.errors import CliError, Rejected, UserFacingError
 from cli.local.cluster.ports import PortsInUse, owner_of
 from cli.local.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
 from cli.local.cluster.record import write_record
-from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workloads_of
 from node.host.files import write_private
 from node.host.free_ports import is_free
@@ -116,6 +116,9 @@ class Mesh:
         """Start the workloads that are not running, one service at a time, and return their names."""
         needed = {workload.proxy for workload in workloads} - {workload.name for workload in workloads}
         workloads = [*(workload for workload in self._layout.workloads if workload.name in needed), *workloads]
+        wait_until(
+            lambda: not any(map(self._is_exiting, workloads)), STOP_TIMEOUT_S, _POLL_S, what="a sidecar's exit"
+        )
         dead_workloads = [workload for workload in workloads if self._cluster.state(workload.process_name) == DEAD]
         for _, group in groupby(workloads, key=lambda workload: workload.service):
             started_at = time.monotonic()
@@ -128,6 +131,17 @@ class Mesh:
             for workload, log_offset in spawned if wait else ():
                 self._wait_ready(workload, log_offset, started_at)
         return [workload.name for workload in dead_workloads]
+
+    def _is_exiting(self, workload: Workload) -> bool:
+        """Whether a sidecar runs, but no longer serves. After its app has exited, it drains for a moment."""
+        if not workload.command or workload.proxy or self._cluster.state(workload.name) != RUNNING:
+            return False
+        try:
+            checks = self._api(workload, 0.0).agent.checks().fetch()
+        except UserFacingError:
+            return False
+        check = checks.get(f"service:{workload.name}-sidecar-proxy")
+        return check is None or check["Status"] == "critical"
 
     def stop(self, workloads: Sequence[Workload]) -> list[str]:
         """Stop workloads gracefully. Return the names of those that had to be killed."""

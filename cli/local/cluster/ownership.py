@@ -2,6 +2,7 @@
 
 A path is *claimed* before it is created, and only if it does not exist. The claims are listed in the cluster's
 directory. They are relative to it, so that removing a copy of a project leaves the original alone.
+The data that ``lictor agent`` has created inside that directory belongs to the cluster too.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.layout import Layout
+from node.host.data_dir import DataDir
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -43,14 +45,38 @@ def _line(layout: Layout, path: Path) -> str:
 
 def node_paths(layout: Layout, config: ClusterConfig) -> Iterator[Path]:
     """Yield the paths of the nodes' state, keys and logs."""
+    yield from _state_paths(config)
+    yield from supervisor_paths(layout, config.nodes)
+
+
+def _state_paths(config: ClusterConfig) -> Iterator[Path]:
     from node.security.tls.contexts import TlsFiles
 
     tls = TlsFiles(config.tls_dir)
     yield from (tls.ca, tls.ca_key, tls.cluster_key, tls.secured)
-    yield from (layout.partition, layout.addresses)
     for name, node in config.nodes.items():
         yield from (node.data_dir, tls.cert(name), tls.key(name), tls.members(name))
-        yield from process_paths(layout, [name])
+
+
+def supervisor_paths(layout: Layout, nodes: Iterable[str]) -> Iterator[Path]:
+    """Yield the paths that the supervisor writes for a cluster of these nodes."""
+    yield from (layout.partition, layout.addresses, layout.slowness)
+    yield from process_paths(layout, nodes)
+
+
+def agent_paths(layout: Layout, config: ClusterConfig) -> list[Path]:
+    """Return the nodes' data and keys, if ``data_dir`` is the cluster's directory and agents have run there.
+
+    A directory that has the user's file is a project or a host, and holds more than a local cluster.
+    """
+    inside = layout.directory.resolve()
+    if config.data_dir.resolve() != inside or config.path.resolve().is_relative_to(inside) or not config.is_local:
+        return []
+    states = {node.data_dir for node in config.nodes.values()}
+    unused = {state for state in states if not DataDir(state).lock_file.exists()}
+    if unused == states:
+        return []
+    return [path for path in _state_paths(config) if path not in unused and inside in path.resolve().parents]
 
 
 def process_paths(layout: Layout, names: Iterable[str]) -> Iterator[Path]:
@@ -83,10 +109,16 @@ def _claimed_paths(layout: Layout) -> list[Path]:
     return [Path(os.path.normpath(directory / name)) for name in (*names, layout.claims_file.name)]
 
 
-def remove(layout: Layout) -> bool:
+def disown(layout: Layout) -> None:
+    """Forget a cluster's processes and files, so that a new one in its directory neither stops nor removes them."""
+    for path in (layout.claims_file, *map(layout.pid, layout.processes())):
+        path.unlink(missing_ok=True)
+
+
+def remove(layout: Layout, more_paths: Iterable[Path] = ()) -> bool:
     """Delete what a local cluster has created, and return whether there was anything. Raises UserFacingError."""
     try:
-        paths = _claimed_paths(layout)
+        paths = [*_claimed_paths(layout), *more_paths]
         for path in paths:
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
@@ -96,7 +128,7 @@ def remove(layout: Layout) -> bool:
         raise CliError(f"cannot remove the cluster in {layout.directory}: {error}") from None
     directories = {path.parent for path in paths}
     if paths:
-        directories |= {layout.directory / "logs", layout.directory / "run"}
+        directories |= {layout.files, layout.files / "logs", layout.files / "run"}
     for directory in sorted(map(Path.resolve, directories), reverse=True):
         with suppress(OSError):  # the user keeps other files there
             if directory != Path.cwd():

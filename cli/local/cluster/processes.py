@@ -12,10 +12,12 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from cli.api.local_nodes import process_stat
+from node.host.data_dir import DataDir
 from node.host.installation import LICTOR
 from node.host.process_tree import with_descendants
 from node.waiting import wait_until
@@ -54,6 +56,19 @@ class Process:
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
+    @classmethod
+    def using(cls, data_dir: Path) -> Process | None:
+        """Return the agent that has a node's data directory open, whoever has started it."""
+        directory = DataDir(data_dir)
+        with suppress(OSError, ValueError):
+            pid = int(directory.pid_file.read_text())
+            stat = process_stat(pid)
+            for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+                with suppress(FileNotFoundError):  # it was just closed
+                    if stat and descriptor.samefile(directory.lock_file):
+                        return cls(pid, stat[1])
+        return None
+
     def write(self, path: Path) -> None:
         """Write the pid file."""
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -71,6 +86,13 @@ class Process:
             # The main thread has exited, but other threads may still hold the process's files and ports open.
             return RUNNING if child is not None or _threads(self.pid) > 1 else DEAD
         return PAUSED if stat[0] in "Tt" else RUNNING
+
+    def writes_to(self, log: Path) -> bool:
+        """Whether a file is the process's standard output. If that is hidden, it is enough that the file exists."""
+        try:
+            return log.samefile(f"/proc/{self.pid}/fd/1")
+        except OSError:
+            return log.exists()
 
     def send(self, number: signal.Signals) -> bool:
         """Send a signal if the process still runs; return whether the signal was sent."""

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,13 +17,15 @@ from cli.api.client import Api
 from cli.api.local_nodes import DEFAULT_DIR
 from cli.errors import CliError, NoAgent, Rejected, UsageError, UserFacingError
 from cli.local.cluster.layout import Layout
-from cli.local.cluster.ownership import claim, node_paths
+from cli.local.cluster.ownership import claim, node_paths, supervisor_paths
 from cli.local.cluster.ports import require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
 from cli.local.cluster.slowness import FULL_SPEED, Slowness, incoming_links, read_slowness, write_slowness
 from node.config.local_cluster import Placement
+from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.installation import LICTOR
+from node.observability.liveness.verdict import servers_down
 from node.waiting import polls
 
 if TYPE_CHECKING:
@@ -34,6 +37,7 @@ NODES_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 10.0
 PROBE_WAIT_S = 0.8
 _LOG_LINES_SHOWN = 12
+LEADER = "leader"
 
 Printer = Callable[[str], None]
 
@@ -60,6 +64,13 @@ class NodeStatus:
     """Whether ``error`` is an ACL denial."""
 
 
+def leader_among(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the leader. If several nodes claim to lead, the latest term wins."""
+    votes = Counter(item.leader for item in statuses if item.leader)
+    leaders = [item for item in statuses if item.raft == LEADER]
+    return max(leaders, key=lambda item: (item.term, votes[item.leader]), default=None)
+
+
 class Supervisor:
     """The processes of one local cluster.
 
@@ -72,6 +83,27 @@ class Supervisor:
         self.program = tuple(program)
         self.config: ClusterConfig = layout.load()
         self.token = token or _read_token(self.config.acl_token_file)
+        self._adopt_agents()
+
+    def _adopt_agents(self) -> None:
+        """Write pid files for the nodes that were started with ``lictor agent``, which makes them like the others."""
+        if HostDirectory(self.config.host_directory).is_set_up():
+            return  # its service manager runs the agent
+        for name, node in self.config.nodes.items():
+            if self.state(name) == DEAD and (process := Process.using(node.data_dir)) and process.state() != DEAD:
+                claim(self.layout, supervisor_paths(self.layout, self.names))
+                process.write(self.layout.pid(name))
+                self._publish_addresses()
+
+    def write_file(self, path: Path, text: str) -> None:
+        """Write a file that is removed with the cluster."""
+        claim(self.layout, [path])
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+    def declares(self, name: str) -> bool:
+        """Whether a node, a service or a workload has this name."""
+        return name in self.names or any(name in (item.name, item.service) for item in self.layout.workloads)
 
     @property
     def names(self) -> list[str]:
@@ -105,7 +137,7 @@ class Supervisor:
         names = [*self.names, *(workload.name for workload in self.layout.workloads)]
         if query in names:
             return query
-        if query == "leader":
+        if query == LEADER:
             leader = self.leader()
             if not leader:
                 raise CliError("the cluster has no leader at the moment. See: lictor cluster status")
@@ -141,6 +173,8 @@ class Supervisor:
         if not others_run and all(self.state(name) == DEAD for name in self.names):
             self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
             self.layout.slowness.unlink(missing_ok=True)
+            for name in self.names:
+                self.layout.pending_block(name).unlink(missing_ok=True)
         require_free_ports(self.config.nodes[name] for name in dead_nodes)
         claim(self.layout, node_paths(self.layout, self.config))
         ensure_local_pki(self.config)
@@ -148,7 +182,6 @@ class Supervisor:
         is_placed = self.layout.placement != Placement()
         placement = ["-placement", str(self.layout.record_file.absolute())] if is_placed else []
         for name in dead_nodes:
-            self.layout.pending_block(name).unlink(missing_ok=True)
             arguments = ["agent", "-config", str(self.layout.config.absolute()), "-node", name, *placement]
             spawn(arguments, self.layout.log(name), self.layout.pid(name), (*prefix, *self.program))
         return dead_nodes
@@ -172,6 +205,12 @@ class Supervisor:
         missing = [name for name in self.servers if self.state(name) != RUNNING]
         return missing if len(missing) * 2 >= len(self.servers) else []
 
+    def lost_quorum(self) -> str:
+        """Return which faults keep the servers from having a quorum; empty if none do."""
+        if missing := self.missing_servers():
+            return servers_down(missing, len(self.servers))
+        return "" if self.connected_nodes() else "neither side of the partition has a majority of the servers"
+
     def wait_ready(
         self, names: Sequence[str], report: Printer, timeout_s: float = NODES_TIMEOUT_S, *, leader: bool = True
     ) -> None:
@@ -187,7 +226,7 @@ class Supervisor:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
                 if self.has_leader(name) if leader else self.api(name, 0.0).is_reachable():
                     pending.remove(name)
-                    self._restore_slowness(name)
+                    self._restore_faults(name)
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not pending:
                 return
@@ -204,6 +243,8 @@ class Supervisor:
     def kill(self, *names: str) -> None:
         """Kill processes and their children immediately, like a power failure. Raises if any is not running."""
         kill_all([process for name in names for process in self._process_tree(name)])
+        for name in names:
+            self._require_state(name, DEAD)
 
     def pause(self, name: str) -> None:
         """Stop a process and its children (SIGSTOP)."""
@@ -212,6 +253,10 @@ class Supervisor:
     def resume(self, name: str) -> None:
         """Resume a paused process and its children (SIGCONT)."""
         self._signal(name, signal.SIGCONT, RUNNING)
+        self._restore_faults(name)
+
+    def _restore_faults(self, name: str) -> None:
+        """Update a node that was down or paused."""
         if (pending := self.layout.pending_block(name)).exists():
             peers, one_way = json.loads(pending.read_text())
             self.block(name, peers, one_way=one_way)
@@ -221,7 +266,12 @@ class Supervisor:
         processes = self._process_tree(name)
         for process in processes:
             process.send(number)
-        processes[0].wait_for(state, 2.0)
+        processes[0].wait_for(state, STOP_TIMEOUT_S)
+        self._require_state(name, state)
+
+    def _require_state(self, name: str, state: str) -> None:
+        if (actual := self.state(name)) != state:
+            raise CliError(f"{name} got the signal, but is {actual}. See: lictor cluster status")
 
     def _process_tree(self, name: str) -> list[Process]:
         return [self._live_process(name), *descendants(self.layout.pid(name))]
@@ -251,7 +301,7 @@ class Supervisor:
         if not others:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
-            if self.state(name) != DEAD and (name in isolated or not one_way):
+            if name in isolated or not one_way:
                 self.block(name, others if name in isolated else sorted(isolated), one_way=one_way)
         self.layout.partition.write_text("\n".join(sorted(isolated)))
 
@@ -267,18 +317,18 @@ class Supervisor:
         if not (self.config.fault_injection or self.partitioned_nodes()):
             return  # the nodes would reject the request
         for name in self.names:
-            if self.state(name) != DEAD:
-                self.block(name, [])
+            self.block(name, [])
         self.layout.partition.unlink(missing_ok=True)
 
     def block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
-        """Set the peers that a node must ignore; a paused node gets them from `resume`."""
-        pending = self.layout.pending_block(name)
-        if self.state(name) == PAUSED:
-            pending.write_text(json.dumps([list(peers), one_way]))
-            return
-        self._tell(name, lambda api: api.operator.partition(peers, one_way=one_way))
-        pending.unlink(missing_ok=True)
+        """Set the peers that a node must ignore. One that is not running gets them when it runs again."""
+        state = self.state(name)
+        if state == RUNNING:
+            self._tell(name, lambda api: api.operator.partition(peers, one_way=one_way))
+        if state == PAUSED or (peers and self.config.fault_injection):
+            self.write_file(self.layout.pending_block(name), json.dumps([list(peers), one_way]))
+        else:
+            self.layout.pending_block(name).unlink(missing_ok=True)
 
     def _tell(self, name: str, request: Callable[[Api], None]) -> None:
         """Send a request to a node. This retries, because a new process listens only once it is ready."""
@@ -314,7 +364,6 @@ class Supervisor:
             self.layout.slowness.unlink()
 
     def _restore_slowness(self, name: str) -> None:
-        """Update a server that was down or paused."""
         if name in self.servers and self.layout.slowness.exists():
             self._send_slowness(name, self.slow_servers())
 
@@ -325,18 +374,25 @@ class Supervisor:
     # -- status -----------------------------------------------------------------------------------------------------
 
     def leader(self) -> str:
-        """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""
-        statuses = self.status()
-        votes = Counter(item.leader for item in statuses if item.leader)
-        leaders = [item for item in statuses if item.raft == "leader"]
-        return max(leaders, key=lambda item: (item.term, votes[item.leader])).name if leaders else ""
+        """Return the leader's name, or ""."""
+        leader = leader_among(self.status(asks_clients=False))
+        return leader.name if leader else ""
 
-    def status(self) -> list[NodeStatus]:
-        """Return the status of every node, querying them concurrently."""
+    def claims_to_lead(self, name: str) -> bool:
+        """Whether a server takes itself for the leader. Unlike `status`, this is quick during an election."""
+        try:
+            address = self.api(name, 0.0).raft.leader().fetch() if self.state(name) == RUNNING else ""
+        except UserFacingError:
+            return False
+        return address == self.config.nodes[name].rpc_endpoint
+
+    def status(self, *, asks_clients: bool = True) -> list[NodeStatus]:
+        """Return the status of every node. A client agent that is cut off takes seconds to respond."""
+        self._adopt_agents()
         with ThreadPoolExecutor(max_workers=16) as pool:
-            return list(pool.map(self._status, self.names))
+            return list(pool.map(partial(self._status, asks_clients=asks_clients), self.names))
 
-    def _status(self, name: str) -> NodeStatus:
+    def _status(self, name: str, *, asks_clients: bool) -> NodeStatus:
         node = self.config.nodes[name]
         process = self.process(name)
         state = process.state() if process else DEAD
@@ -345,7 +401,7 @@ class Supervisor:
         leader = ""
         error = ""
         denied = False
-        if state == RUNNING:
+        if state == RUNNING and (node.is_server or asks_clients):
             api = self.api(name, PROBE_WAIT_S)
             try:
                 leader = api.raft.leader().fetch()  # needs no token
@@ -412,7 +468,7 @@ def running_node_hint(error_text: str) -> str:
 
     ``error_text`` is the error message; nodes whose address appears in it are skipped.
     """
-    layout = Layout(Path(DEFAULT_DIR))
+    layout = Layout(Path(DEFAULT_DIR)).discovered()
     try:
         supervisor = Supervisor(layout)
     except UserFacingError:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cli.api.local_file import stored_nodes
 from cli.api.local_nodes import DEFAULT_DIR
 from cli.errors import CliError, UsageError
 from cli.local.cluster.layout import Layout, Plan, tables_of
@@ -56,12 +57,12 @@ def new_placement(layout: Layout, file: Path, plan: Plan, *, auto_ports: bool = 
 
 
 def _existing_state(config: ClusterConfig) -> Path | None:
-    return next((node.data_dir for node in config.nodes.values() if any(node.data_dir.glob("*"))), None)
+    return next(iter(stored_nodes(config)), None)
 
 
 def add_services(layout: Layout, file: Path, *, has_token: bool = False) -> list[str]:
     """Add the services of another file to a cluster's record, and return their names. Raises UserFacingError."""
-    if layout.record is None:
+    if layout.record is None and layout.found_config is None:
         raise CliError(f"{layout.directory} has no cluster from a file. Start one: lictor cluster up -config FILE")
     tables = tables_of(file)
     services = tables.pop("services", None)

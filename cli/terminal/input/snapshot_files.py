@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -59,23 +58,15 @@ def read_snapshot(
 
 
 def write_snapshot(path: Path, chunks: Iterable[bytes], public_key: bytes = b"") -> SnapshotSummary:
-    """Write a file under a temporary name, sync and check it, then rename it. ``public_key`` encrypts it."""
-    from node.host.files import sync_directory
+    """Write a file, but only if it is intact. ``public_key`` encrypts it."""
+    from cli.terminal.output_files import write_output
     from node.security.ca.recovery import Encryption
 
     encryption = Encryption(public_key) if public_key else None
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            file.writelines(chunks if encryption is None else encryption.encrypt(chunks))
-            file.flush()
-            os.fsync(file.fileno())
-        summary = read_snapshot(temporary, lambda _chunk: None, encryption)
-        temporary.replace(path)
-        sync_directory(path.parent)  # the rename must survive a power failure too
-        return summary
-    except OSError as error:
-        raise CliError(f"cannot write {path}: {error.strerror}") from None
-    finally:
-        temporary.unlink(missing_ok=True)
+    summaries: list[SnapshotSummary] = []
+
+    def verify(copy: Path) -> None:
+        summaries.append(read_snapshot(copy, lambda _chunk: None, encryption))
+
+    write_output(path, chunks if encryption is None else encryption.encrypt(chunks), mode=0o600, check=verify)
+    return summaries[0]

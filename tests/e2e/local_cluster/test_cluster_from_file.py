@@ -18,6 +18,7 @@ import pytest
 from cli.api.client import Api
 from cli.local.cluster.layout import Plan
 from cli.local.cluster.ports import free_ports
+from cli.main import main
 from node.host.installation import LICTOR
 from tests.support.nodes.processes import ROOT, running
 from tests.support.plugins.isolation import is_isolated
@@ -116,6 +117,26 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
 
 
+def app_of(instance):
+    children = psutil.Process(instance["pid"]).children()
+    (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())
+    return app
+
+
+def test_an_app_is_started_again_while_its_sidecar_still_drains(project):
+    project.write()
+    project.run("cluster", "up", "-config", "mesh.toml")
+    before = project.status()
+    api = Api(before["client-1"]["http"])
+    get(f"127.0.0.1:{project.edge_port}")  # only a sidecar with callers drains
+    app_of(before["api-1"]).kill()
+    check = "service:api-1-sidecar-proxy"
+    assert wait_until(lambda: api.agent.checks().fetch().get(check, {}).get("Status") != "passing", PATIENCE_S)
+    assert main(["cluster", "start", "api-1", "-dir", str(project.directory / "lictor-data")]) == 0
+    after = project.status()["api-1"]
+    assert (after["state"], after["health"]) == ("running", "passing")
+
+
 def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
     acls = 'acl_enabled = true\nacl_token_file = "root.token"'
     project.write(cluster=acls)
@@ -130,9 +151,7 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
 
         wait_until(lambda: words in output(), explain=lambda: f"{words!r} is not in:\n{output()}")
 
-    children = psutil.Process(nodes["api-1"]["pid"]).children()
-    (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())
-    app.kill()
+    app_of(nodes["api-1"]).kill()
     printed("the application api-1 on client-1 is down", "why", "edge", "api")
     printed("lictor cluster start api-1", "why", "edge", "api")
     project.run("cluster", "start", "api-1")

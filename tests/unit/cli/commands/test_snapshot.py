@@ -111,18 +111,18 @@ def test_a_missing_file_is_a_usage_error(tmp_path: Path) -> None:
 
 def test_a_saved_file_is_durable_under_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     steps: list[str] = []
-    sync, replace = os.fsync, Path.replace
+    sync, replace = os.fsync, os.replace
 
     def synced(descriptor: int) -> None:
         steps.append("directory" if stat.S_ISDIR(os.fstat(descriptor).st_mode) else "file")
         sync(descriptor)
 
-    def renamed(self: Path, target: Path) -> Path:
+    def renamed(source: Path, target: Path) -> None:
         steps.append("name")
-        return replace(self, target)
+        replace(source, target)
 
     monkeypatch.setattr(os, "fsync", synced)
-    monkeypatch.setattr(Path, "replace", renamed)
+    monkeypatch.setattr(os, "replace", renamed)
     write_snapshot(tmp_path / "backup.snap", [_snapshot()])
     assert steps == ["file", "name", "directory"]
     assert [path.name for path in tmp_path.iterdir()] == ["backup.snap"]

@@ -43,6 +43,7 @@ def cluster(tmp_path, monkeypatch):
     cluster = Cluster(tmp_path)
     monkeypatch.setattr(faults, "federation_of", lambda args: None)
     monkeypatch.setattr(faults, "supervisor_of", lambda args: cluster)
+    monkeypatch.setattr(faults, "supervisors_of", lambda args: [cluster])
     monkeypatch.setattr(faults, "targets_of", lambda args: [((cluster, name), name) for name in args.positional])
     monkeypatch.setattr(faults, "CallFaults", lambda supervisor: SimpleNamespace(clear_all=list))
     monkeypatch.setattr(faults, "_processes_in", lambda state, supervisor: [])

@@ -1,10 +1,10 @@
-"""The full-screen views of ``lictor top``. They load their library only when they are used."""
+"""Full-screen views. They load their library only when they are used."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from cli.errors import NoAgent, NoLeader
 from cli.terminal.output import Styled, has_colours, one_line
@@ -43,13 +43,15 @@ def plain_text(value: object) -> Text:
     return Text(one_line(value), style=value.style if isinstance(value, Styled) else "")
 
 
-def live_table(headings: Iterable[str], rows: Iterable[Iterable[object]]) -> RenderableType:
-    """Return a table with a name, followed by numbers, in each row."""
+def live_table(
+    headings: Iterable[str], rows: Iterable[Iterable[object]], justify: Literal["left", "right"] = "right"
+) -> RenderableType:
+    """Return a table with a name in each row. ``justify`` applies to the other columns."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")
     for position, heading in enumerate(headings):
-        table.add_column(heading, justify="right" if position else "left", no_wrap=True)
+        table.add_column(heading, justify=justify if position else "left", no_wrap=True)
     for row in rows:
         table.add_row(*map(plain_text, row))
     return table

@@ -1,0 +1,65 @@
+"""``lictor cluster down``: stops a local cluster, and removes its data."""
+
+from __future__ import annotations
+
+from cli.api.local_file import stored_nodes
+from cli.commands.local.selection import cluster_dir_flag, layout_of
+from cli.errors import CliError, UserFacingError
+from cli.local.cluster.datacenters import remove_all
+from cli.local.cluster.layout import Layout
+from cli.local.cluster.ownership import agent_paths, remove
+from cli.local.cluster.processes import stop_all
+from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, name_list, note
+from node.config.settings import ClusterConfig
+from node.host.data_dir import DataDir
+
+commands = Commands()
+
+
+@commands.add(
+    "cluster down", cluster_dir_flag, Flag("remove", "delete the cluster's data too", switch=True), example="-remove"
+)
+def down(args: Args) -> None:
+    """Stop every node, service and gateway."""
+    layout = layout_of(args)
+    configs = [config for cluster in layout.datacenters.values() or [layout] if (config := _stop(cluster))]
+    nodes = [node for config in configs for node in config.nodes.values()]
+    if running := [node.name for node in nodes if DataDir(node.data_dir).is_locked()]:
+        raise CliError(f"still running: {name_list(running)}. Stop the service or the container that runs the agent")
+    if not args.boolean("remove"):
+        echo(f"The cluster in {layout.directory} is down.")
+        return
+    if layout.datacenters:
+        has_removed = remove_all(layout)
+    else:
+        has_removed = remove(layout, [path for config in configs for path in agent_paths(layout, config)])
+    kept = [str(path) for config in configs for path in stored_nodes(config)]
+    echo(f"The cluster in {layout.directory} is down" + (", its data removed." if has_removed and not kept else "."))
+    if not has_removed:
+        note(f"Nothing was removed, because lictor cluster up has created nothing in {layout.directory}.")
+    if kept:
+        note(f"This data was kept, because lictor cluster up has not created it: {name_list(kept)}")
+
+
+def _stop(layout: Layout) -> ClusterConfig | None:
+    """Stop workloads, client agents and servers, in that order: each group needs the next one to deregister.
+
+    Return the cluster's configuration, unless its file has since been corrupted or deleted.
+    """
+    try:
+        config = Supervisor(layout).config
+    except UserFacingError:
+        if not layout.exists:
+            raise
+        config = None
+    servers = [node.name for node in config.servers()] if config else []
+    workloads = [workload.name for workload in layout.workloads]
+    clients = [name for name in layout.processes() if name not in (*workloads, *servers)]
+    killed_names = []
+    for names in (workloads, clients, servers):
+        killed_names += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S, layout.stop_signals)
+    if killed_names:
+        echo(f"Killed after a timeout: {', '.join(killed_names)}")
+    return config

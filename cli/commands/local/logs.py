@@ -1,0 +1,78 @@
+"""``lictor cluster logs``: the log file of a local process."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections import deque
+from collections.abc import Iterator
+from pathlib import Path
+
+from cli.commands.local.selection import DIR_AND_TOKEN_FLAGS, federation_of, supervisor_of
+from cli.commands.observe.monitor import show_log, split_lines
+from cli.errors import UsageError
+from cli.local.cluster.datacenters import Target, full_name
+from cli.local.cluster.log_lines import RANKS, fields_of, rank_of
+from cli.local.cluster.processes import DEAD
+from cli.terminal.flags import Args, Commands
+from cli.terminal.log_flags import LEVELS, log_flags
+from cli.terminal.output import echo
+from node.api.client.client import DEFAULT_WAIT_S
+
+LINES = 40
+_FOLLOW_POLL_S = 0.2
+
+commands = Commands()
+
+
+@commands.add(
+    "cluster logs",
+    *log_flags(f"how many lines (default {LINES})", "trace"),
+    *DIR_AND_TOKEN_FLAGS,
+    arguments="NAME",
+    example="-f server-1",
+)
+def logs(args: Args) -> None:
+    """Print the end of the log of a node, a service instance or a gateway."""
+    level = args.text("log-level", "trace").lower()
+    if level not in RANKS:
+        raise UsageError(f"lictor cluster logs: -log-level must be one of {', '.join(LEVELS)}")
+    supervisor, name = _target(args)
+    path = supervisor.layout.log(name)
+    process = supervisor.process(name)
+    if name in supervisor.names and process and process.state() != DEAD and not process.writes_to(path):
+        show_log(supervisor.api(name, DEFAULT_WAIT_S), args, level=level, lines=LINES)  # lictor agent has started it
+        return
+    position = path.stat().st_size if path.exists() else 0
+    tail = (line for line in supervisor.log_tail(name, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])
+    for line in deque(tail, maxlen=args.number("lines", LINES)):
+        _print(args, line)
+    for line in split_lines(_new_bytes(path, position)) if args.boolean("follow") else ():
+        if rank_of(line) >= RANKS[level]:
+            _print(args, line)
+
+
+def _target(args: Args) -> Target:
+    if federation := federation_of(args):
+        target, *others = federation.find_all(args.positional)
+        if others:
+            raise UsageError(f"name one node, such as {full_name(target)}")
+        return target
+    supervisor = supervisor_of(args)
+    return supervisor, supervisor.find(args.positional[0])
+
+
+def _print(args: Args, line: str) -> None:
+    echo(json.dumps(fields_of(line)) if args.boolean("json") else line)
+
+
+def _new_bytes(path: Path, position: int) -> Iterator[bytes]:
+    while True:
+        if path.exists() and path.stat().st_size > position:
+            with path.open("rb") as file:
+                file.seek(position)
+                data = file.read()
+            position += len(data)
+            yield data
+        time.sleep(_FOLLOW_POLL_S)
