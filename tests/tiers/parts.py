@@ -46,6 +46,7 @@ PARTS = (
     Part("new-slow-raft-seeds", command='python -m tests.simulation.run --slow --seeds 500 --start "$(date +%s)"'),
     Part("raft-search", command="python -m tests.simulation.exhaustive --cpu-seconds 300"),
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
+    Part("new-view-seeds", command="python -m tests.simulation.views --seeds 100"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
     *map(_previous_release, ("a-d", "e", "f-l", "m-r", "s-z")),

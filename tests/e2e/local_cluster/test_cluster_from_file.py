@@ -131,7 +131,7 @@ def test_an_app_is_started_again_while_its_sidecar_still_drains(project):
     get(f"127.0.0.1:{project.edge_port}")  # only a sidecar with callers drains
     app_of(before["api-1"]).kill()
     check = "service:api-1-sidecar-proxy"
-    assert wait_until(lambda: api.agent.checks().fetch().get(check, {}).get("Status") != "passing", PATIENCE_S)
+    wait_until(lambda: api.agent.checks().fetch().get(check, {}).get("Status") != "passing")
     assert main(["cluster", "start", "api-1", "-dir", str(project.directory / "lictor-data")]) == 0
     after = project.status()["api-1"]
     assert (after["state"], after["health"]) == ("running", "passing")

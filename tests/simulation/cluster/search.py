@@ -23,7 +23,7 @@ class SimulationFailed(Exception):
     """The simulation itself has crashed, or used too much CPU time."""
 
 
-def run(plan: Plan, scratch: str) -> Outcome:
+def run(plan: Plan, scratch: str, play: Callable[[Plan, str], Outcome] = play) -> Outcome:
     """Play a plan in a copy of this process, with its files in a new directory within ``scratch``."""
     directory = Path(scratch, "hosts")
     result = directory / "outcome"

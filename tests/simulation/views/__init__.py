@@ -1,0 +1,1 @@
+"""Runs the check of `tests.support.views` on a simulated cluster."""

@@ -1,0 +1,227 @@
+"""Plays a seed, and compares every view with the truth after each round of steps."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from tests.support.views.truth import INTENTIONS, Step, Truth
+
+ROUNDS = 2
+DEADLINE_S = 30.0
+
+
+class Output(NamedTuple):
+    code: int
+    stdout: str
+    stderr: str
+
+    @property
+    def text(self) -> str:
+        return self.stdout + self.stderr
+
+    @property
+    def rows(self) -> dict[str, list[str]]:
+        return {line.split()[0]: line.split() for line in self.stdout.splitlines()[1:]}
+
+
+class Cluster(ABC):
+    """It has one instance each of ``web`` and ``api``, with sidecars on its first client agent."""
+
+    truth: Truth
+    instances: dict[str, str]
+
+    @abstractmethod
+    def run(self, node: str, command: str) -> Output: ...
+
+    @abstractmethod
+    def get(self, node: str, path: str) -> Any: ...
+
+    @abstractmethod
+    def inject(self, step: Step) -> None: ...
+
+    @abstractmethod
+    def require(self, *stages: Sequence[Callable[[], None]]) -> None:
+        """Repeat each check until it raises no AssertionError, stage by stage. All share one deadline."""
+
+    def check_processes(self) -> None:  # noqa: B027
+        """Check ``lictor cluster status``, which needs real processes."""
+
+
+def play(cluster: Cluster, seed: int, narrate: Callable[[str], None]) -> None:
+    """The cluster has no faults before and after."""
+    rng = random.Random(seed)
+    truth = cluster.truth
+    for _ in range(ROUNDS):
+        for number in range(rng.randint(1, 3)):
+            step = truth.draw(rng, may_write=not number)
+            narrate(f"seed {seed}: {step.action} {' '.join(step.names)}")
+            _take(cluster, step, rng)
+        views = [partial(view, cluster, node) for node in truth.running for view in VIEWS]
+        cluster.require(*_settling(cluster), [*views, cluster.check_processes])
+    for step in truth.repairs():
+        _take(cluster, step, rng)
+    cluster.require(*_settling(cluster))
+
+
+def _settling(cluster: Cluster) -> list[list[Callable[[], None]]]:
+    """Return the cheap checks, which come first so that the others are rarely repeated."""
+    return [[partial(find_leader, cluster)], [partial(nodes_page, cluster, node) for node in cluster.truth.running]]
+
+
+def _take(cluster: Cluster, step: Step, rng: random.Random) -> None:
+    truth = cluster.truth
+    if step.action == "intention":
+        old, new = (INTENTIONS[name].flags.format(**cluster.instances) for name in (truth.intention, *step.names))
+        commands = (old and f"delete {' '.join(old.split()[-2:])}", new and f"create {new}")
+        for command in filter(None, commands):
+            output = cluster.run(rng.choice(truth.majority), f"intentions {command}")
+            assert output.code == 0, output
+    else:
+        cluster.inject(step)
+    truth.apply(step)
+
+
+def find_leader(cluster: Cluster) -> None:
+    """The test cannot choose the leader, so it asks each server of the majority for its own role."""
+    truth = cluster.truth
+    servers = [name for name in truth.majority if name in truth.servers]
+    leaders = [name for name in servers if cluster.get(name, "agent/self")["Stats"]["consul"].get("leader") == "true"]
+    assert len(leaders) == bool(servers), leaders
+    truth.leader = "".join(leaders)
+
+
+def _require_states(truth: Truth, observer: str, states: dict[str, str]) -> None:
+    for node in truth.nodes:
+        assert states.get(node, "unknown") in truth.states(observer, node), (node, states)
+    assert states.keys() >= set(truth.servers), states
+
+
+def _require_outage(truth: Truth, observer: str, text: str) -> None:
+    """A node says that it may be cut off, unless it can see that too many servers are dead."""
+    dead = [name for name in truth.servers if "failed" in truth.states(observer, name)]
+    if 2 * len(dead) < len(truth.servers):
+        assert f"{observer} is cut off" in text, text
+    else:
+        named = re.search(r"servers are down: ([\w, -]+)", text)
+        assert named, text
+        assert all(name in named[1] for name in dead if truth.are_linked(observer, name)), text
+
+
+def _missing(truth: Truth) -> set[str]:
+    return set(truth.nodes) - set(truth.majority)
+
+
+def nodes_page(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    body = cluster.get(node, "mesh/nodes")
+    _require_states(truth, node, {row["Node"]: row["State"] for row in body["Nodes"]})
+    leaders = [row["Node"] for row in body["Nodes"] if row["Leader"]]
+    if node in truth.majority:
+        if leaders != [truth.leader]:
+            find_leader(cluster)  # the election may have come after the first look
+        assert (leaders, body["Outage"]) == ([truth.leader], ""), body
+    else:
+        assert not leaders, body
+        _require_outage(truth, node, body["Outage"])
+
+
+def cluster_page(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    if node not in truth.majority:
+        _require_outage(truth, node, cluster.get(node, "mesh/status")["Outage"])
+        return
+    state = cluster.get(node, "operator/autopilot/state")
+    leader = state["Servers"][state["Leader"]]
+    assert leader["Name"] == truth.leader, state
+    for row in state["Servers"].values():
+        assert row["NodeStatus"] in truth.states(node, row["Name"]), row
+        assert row["Healthy"] == (row["Name"] in truth.majority), row
+        assert bool(row["LastTerm"]) == bool(row["LastIndex"]), row
+    (entry,) = cluster.get(node, "history?object=raft/leader&limit=1&stale")["Entries"]
+    assert entry["Changes"][0]["Detail"].startswith(f"{truth.leader} leads in term {leader['LastTerm']}"), entry
+
+
+def members(cluster: Cluster, node: str) -> None:
+    output = cluster.run(node, "members")
+    _require_states(cluster.truth, node, {name: row[2] for name, row in output.rows.items()})
+    if node not in cluster.truth.majority:
+        _require_outage(cluster.truth, node, output.stderr)
+
+
+def status(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    if node not in truth.majority:
+        output = cluster.run(node, "status -wait 2s")
+        assert output.code, output
+        _require_outage(truth, node, output.text)
+        return
+    output = cluster.run(node, "status -json")
+    assert output.code == 0, output
+    body = json.loads(output.stdout)
+    down = {row["Node"] for row in body["Troubles"] if row["Code"] in ("server-down", "agent-down")}
+    assert down == _missing(truth), body["Troubles"]
+    own = cluster.get(truth.leader, "agent/self")["Member"]
+    assert body["Leader"] == f"{own['Addr']}:{own['Port']}", body["Leader"]
+
+
+def check(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    output = cluster.run(node, "check -wait 3s")
+    if node not in truth.majority:
+        assert output.code, output
+        assert not re.search("all alive| leads ", output.text), output
+        _require_outage(truth, node, output.text)
+        return
+    missing = re.search(r"agents are missing: (.*)|all alive", output.stdout)
+    assert missing, output
+    assert {name for name in truth.nodes if name in missing[0]} == _missing(truth), output
+    assert set(re.findall(r"(\S+) leads ", output.stdout)) <= {truth.leader}, output
+
+
+def list_peers(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    output = cluster.run(node, "operator raft list-peers -wait 2s")
+    if node not in truth.majority:
+        assert output.code, output
+        _require_outage(truth, node, output.text)
+        return
+    assert [name for name, row in output.rows.items() if "leader" in row] == [truth.leader], output
+    assert {name for name, row in output.rows.items() if "failed" in row} == _missing(truth) - {*truth.clients}, (
+        output
+    )
+
+
+def intentions_check(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    output = cluster.run(node, "intentions check -wait 2s web api")
+    if node in truth.majority:
+        assert output.stdout.strip() == INTENTIONS[truth.intention].verdict, output
+    else:
+        assert not output.stdout, output
+        _require_outage(truth, node, output.stderr)
+
+
+def why(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    output = cluster.run(node, "why -json -wait 5s web api")
+    if node not in truth.majority:
+        _require_outage(truth, node, output.text)
+        return
+    assert output.stdout, output
+    cause = json.loads(output.stdout)["Cause"]
+    is_denied = INTENTIONS[truth.intention].verdict == "Denied"
+    if truth.clients[0] not in truth.majority:
+        assert cause == "agent" or (is_denied and cause == "denied"), output
+    elif is_denied:
+        assert cause == "denied", output
+    else:
+        assert output.code == 0, output
+
+
+VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, why)
