@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from cli.errors import CliError
-from node.host.files import is_stream, replace_file
+from node.host.files import is_stream, replace_file, sync_directory
 
 
 def write_output(
@@ -25,6 +25,7 @@ def write_output(
     try:
         if mode is not None and not is_stream(path):
             replace_file(path, chunks, mode, check)
+            sync_directory(path.parent)
         elif check is None:
             with path.open("wb") as output:
                 output.writelines(chunks)
