@@ -8,7 +8,7 @@ import pytest
 
 from node.api.client.client import ApiClient
 from tests.support.nodes.dev_agent import LICTOR
-from tests.support.nodes.released import RELEASES, command, released
+from tests.support.nodes.released import V0_9, command, released
 from tests.support.nodes.set_up_hosts import set_up_hosts
 from tests.support.outages.site import AGENT, Site, agent_restart, restore
 from tests.support.promises import wait_until
@@ -21,9 +21,8 @@ def findings(api: ApiClient) -> list[tuple[str, str]]:
 
 
 def test_an_older_agent_that_waits_for_a_lost_index_is_reported_until_it_restarts(tmp_path: Path) -> None:
-    older = released(next(release for release in RELEASES if release.version == "0.9.0"))
     with Site(tmp_path / "site", LICTOR, servers=1) as site:
-        site.up(command(older))
+        site.up(command(released(V0_9), "-m", "cli"))
         restore(site)
         wait_until(lambda: ("agent-stuck", AGENT) in findings(site.server))
         agent_restart(site)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from functools import partial
 
 from tests.simulation.cluster import checks, faults
@@ -13,6 +14,7 @@ from tests.simulation.system.kernel import KERNEL, Thread, sleep
 
 OUTAGE_S = 40.0
 HOLDER_S = 10.0
+MONITOR_RETRIES = 3
 RESUME_S = 3.0
 WATCHES = (
     *("kv/plain/key?", "kv/plain/key?consistent", "kv/plain/key?stale", "kv/plain/?recurse", "kv/plain/?keys"),
@@ -73,6 +75,28 @@ def wait_without_quorum(world: World, target: Host) -> None:
     target.put("catalog/deregister", {"Node": "external"})
 
 
+def cut_off_holder(world: World, host: Host) -> None:
+    """A holder that retries as ``consul lock`` does gives up before another session can acquire its lock."""
+    sleep(checks.DETECTION_S)
+    server = world.a_server(besides=host)
+    key = f"kv/locks/{host.name}"
+    holder, successor = (node.put("session/create", {})["ID"] for node in (host, server))
+    host.put(f"{key}?acquire={holder}")
+    watch = _Watch(host, f"{key}?consistent")
+    sleep(1)
+    world.inject(faults.isolation, host, duration_s=None)
+    eventually(Invariant.HOLDER, partial(_require_all, [watch], "returns 500"), HOLDER_S, 0.01)
+    for _ in range(MONITOR_RETRIES):
+        sleep(1)
+        with suppress(Failed):
+            host.get(f"{key}?consistent")
+    acquire = partial(server.put, f"{key}?acquire={successor}")
+    if acquire():
+        violate(Invariant.HOLDER, f"the lock was free while its holder on {host.name} was still retrying")
+    eventually(Invariant.RELEASE, lambda: require(acquire(), "the lock is still held"))
+    checks.check_convergence(world)
+
+
 def _require_status(observer: Host, words: str) -> None:
     process = observer.execute(["status"])
     text = process.stdout.getvalue() + process.stderr.getvalue()
@@ -116,4 +140,4 @@ def set_up_without_data(world: World, host: Host) -> None:
         checks.check_convergence(world)
 
 
-STEPS = (wait_without_quorum, remove_running_server, set_up_without_data)
+STEPS = (wait_without_quorum, cut_off_holder, remove_running_server, set_up_without_data)

@@ -117,6 +117,8 @@ OUTAGES = (
     "28 wait_without_quorum:follower:1",
     "5 wait_without_quorum:leader:1",
     "2 wait_without_quorum:agent:1",
+    "28 cut_off_holder:follower:1",
+    "2 cut_off_holder:agent:1",
     "28 remove_running_server:follower:1",
     "2 set_up_without_data:leader:1",
 )

@@ -47,11 +47,12 @@ def fetch(port: int, path: str = "/", body: object = None, timeout_s: float = TI
 
 class Client(ABC):
     name: str
+    port_count = 0
 
     def __init__(self, site: Site, app_port: int) -> None:
         self.site = site
         self.app_port = app_port
-        self.ports = free_ports(6)
+        self.ports = free_ports(self.port_count)
 
     @abstractmethod
     def start(self) -> None: ...
@@ -146,9 +147,10 @@ class Vault(Client):
     """Its change is the loss of its lock."""
 
     name = "Vault"
+    port_count = 2
 
     def start(self) -> None:
-        port, cluster_port = self.ports[:2]
+        port, cluster_port = self.ports
         file = self.site.directory / "vault.hcl"
         file.write_text(f"""
             storage "consul" {{ address = "{self.site.address()}" }}
@@ -179,10 +181,11 @@ class Patroni(Client):
     """A primary with the default timeouts. Its change is a pause of the cluster."""
 
     name = "Patroni"
+    port_count = 2
 
     def start(self) -> None:
         home = self.site.enter_context(postgres_home())
-        member = Member("one", home, *self.ports[:2])
+        member = Member("one", home, *self.ports)
         self.site.callback(member.kill_postgres)
         programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
         config = member.write_config(self.site.address(), programs, ttl_s=30, retry_s=10)
@@ -204,6 +207,7 @@ class Patroni(Client):
 
 class Traefik(Client):
     name = "Traefik"
+    port_count = 1
 
     def start(self) -> None:
         self._route("first")
@@ -256,6 +260,7 @@ class Sidecar(Client):
     """Two sidecars that call each other. The change denies one direction, and gives the other its first instance."""
 
     name = "built-in sidecar"
+    port_count = 6
     services = ("web", "api")
 
     def start(self) -> None:

@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from typing import Any
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import ApiError
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.dev_agent import LICTOR, typed
 from tests.support.nodes.processes import running
 from tests.support.ports import free_ports
@@ -82,7 +84,9 @@ class Site(ExitStack):
             config |= {"server": True, "bootstrap_expect": len(self.servers)}
         file = self.directory / f"{node}.json"
         file.write_text(json.dumps(config))
-        self.run(node, *(program or self.program), "agent", "-config-file", str(file))
+        agent = AgentProcess(file.with_suffix(".log"), "-config-file", str(file), program=program or self.program)
+        self.callback(agent.end, signal.SIGKILL)
+        self.processes[node] = agent.process
 
     def kill(self, node: str) -> None:
         self.processes[node].kill()

@@ -1,7 +1,7 @@
 """What a read does when it reaches no leader.
 
 A watch keeps waiting, because clients back off for minutes after a few errors. The watch of a held lock fails,
-because its holder must stop. Holders count their retries, so further reads of that lock wait as long as in Consul.
+because its holder must stop. Clients count their retries, so further reads of that lock do not fail at once.
 """
 
 from __future__ import annotations
@@ -17,12 +17,14 @@ from node.api.http.requests.body import Parked
 from node.api.http.requests.context import Context
 from node.api.http.requests.options import ReadOptions
 from node.backend.interface import QueryResult
+from node.backend.state_reads.local_waits import CUT_OFF_READ_S
 from node.backend.state_reads.lock_reads import LOCK_QUERIES, shows_lock
 from node.errors import NodeError, NoLeader, Stopped, TimedOut, Unreachable
 
 OUTAGE_ERRORS = (NoLeader, Unreachable, TimedOut, Stopped)
-LOCK_READ_S = 7.0
-"""The default of Consul's ``rpc_hold_timeout``."""
+LOCK_READ_S = {"default": 7.0, "consistent": CUT_OFF_READ_S}
+"""The first is Consul's ``rpc_hold_timeout``. ``consul lock`` reads consistently, and on a node that is cut off, its
+three retries must end before the lock delay does."""
 LOOKUP_S = 1.0
 """For this node's last known result."""
 
@@ -34,14 +36,16 @@ async def query_or_park(source: Source, plan: ReadPlan, options: ReadOptions) ->
         try:
             return await source.query(plan.mode, options.min_index, plan.wait_s)
         except OUTAGE_ERRORS as error:
-            if source.is_remote:
+            may_retry = isinstance(error, NoLeader) and not plan.has_waited
+            if source.is_remote or (plan.parks_on is None and not may_retry):
                 raise
             is_lock_read = await _is_lock_read(source, plan, options.min_index)
             elapsed_s = time.monotonic() - started_at
             if not is_lock_read and plan.parks_on is not None and elapsed_s < options.wait_s:
                 raise until_leader(source, options.min_index, options.wait_s - elapsed_s) from None
-            may_retry = is_lock_read and not plan.has_waited and isinstance(error, NoLeader)
-            if not (may_retry and await source.ctx.leader_wait.wait(LOCK_READ_S - elapsed_s)):
+            if not (
+                is_lock_read and may_retry and await source.ctx.leader_wait.wait(LOCK_READ_S[plan.mode] - elapsed_s)
+            ):
                 raise
 
 

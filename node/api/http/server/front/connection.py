@@ -25,6 +25,7 @@ from node.api.http.server.front.request import PlainRequest
 from node.api.http.server.front.responses import StreamHead, closing_response, encode, failure
 from node.api.http.server.request_metrics import path_of, status_of
 from raftstate.loop_load import LOOP
+from raftstate.model.reason_codes import STOPPED
 
 if TYPE_CHECKING:
     from aiohttp.web_protocol import RequestHandler
@@ -417,7 +418,8 @@ class Connection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
             if self._task_head is not None and self._task_head.method == "GET":
-                self._send(closing_response(500, "Internal Server Error", STOPPING), close_after=True)
+                response = closing_response(500, "Internal Server Error", STOPPING, reason_code=STOPPED)
+                self._send(response, close_after=True)
         self.close()
 
     def _reject(self, status: int, reason: str, text: str) -> None:

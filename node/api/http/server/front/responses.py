@@ -73,7 +73,7 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
     return head + body if body else head, closes
 
 
-def closing_response(status: int, reason: str, text: str) -> bytes:
+def closing_response(status: int, reason: str, text: str, *, reason_code: str = "") -> bytes:
     """Return a short plain-text response that closes the connection."""
     body = text.encode() + b"\n"
     headers = {
@@ -83,6 +83,8 @@ def closing_response(status: int, reason: str, text: str) -> bytes:
         "Server": SERVER_SOFTWARE,
         "Connection": "close",
     }
+    if reason_code:
+        headers[REASON_HEADER] = reason_code
     return head_bytes(status, reason, headers) + body
 
 
