@@ -143,13 +143,25 @@ def catalog_write(rng, store):
     )
 
 
+def pair_of(intention):
+    return intention.source_name, intention.destination_name
+
+
+def restorable(key, row, store):
+    """No write can restore a role's link to a deleted policy."""
+    if key[0] != h.ROLE or row is None:
+        return row
+    return row | {"Policies": tuple(id for id in row["Policies"] if id in store.acl_policies.rows)}
+
+
 def objects(store):
     """Return the content of all objects by their kinds, and by what identifies them."""
     named = {
         **{(h.KEY, key): row for key, row in store.kv.rows.items()},
-        **{(h.INTENTION, key): row for key, row in store.intentions.rows.items()},
+        **{(h.INTENTION, pair_of(row)): row for row in store.intentions.rows.values()},
         **store.config_entries.rows,
         **{(h.POLICY, key): row for key, row in store.acl_policies.rows.items()},
+        **{(h.ROLE, key): row for key, row in store.acl_roles.rows.items()},
         **{(h.QUERY, key): row for key, row in store.of(PreparedQueries).rows.items()},
         **{(h.SERVICE, key): row for key, row in store.services.rows.items()},
     }
@@ -164,13 +176,15 @@ def shown(pages):
         row = current or target
         if item.kind == h.SERVICE:
             promised[item.kind, (row.service.node, row.service.id)] = target and fields(target.service)
+        elif item.kind == h.INTENTION:
+            promised[item.kind, pair_of(row)] = target and fields(target)
         else:
-            name = row.id if item.kind in (h.POLICY, h.QUERY) else item.name
+            name = row.id if item.kind in (h.POLICY, h.ROLE, h.QUERY) else item.name
             promised[item.kind, name] = target and fields(target)
     return promised
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(12))
 async def test_a_restore_returns_the_selection_to_its_time_and_writes_what_it_has_shown(tmp_path, seed):
     rng = random.Random(seed)
     server = Recorded(tmp_path)
@@ -182,12 +196,23 @@ async def test_a_restore_returns_the_selection_to_its_time_and_writes_what_it_ha
             moments.append((time.time(), objects(server.store)))
         time_s, then = rng.choice(moments)
         prefix = rng.choice(
-            ("key/", "key/a/", "key/b/1", "policy/", "service/", "prepared-query/", "service-resolver/")
+            (
+                "key/",
+                "key/a/",
+                "key/b/1",
+                "policy/",
+                "service/",
+                "prepared-query/",
+                "service-resolver/",
+                "intention/",
+                "role/",
+            )
         )
         kind, _, start = prefix.partition("/")
         before = objects(server.store)
         selected = {key for key in {*before, *then} if key[0] == kind and (not start or key[1].startswith(start))}
-        differences = {key: then.get(key) for key in selected if then.get(key) != before.get(key)}
+        changed = {key for key in selected if then.get(key) != before.get(key)}
+        differences = {key: restorable(key, then.get(key), server.store) for key in changed}
 
         request = h.PlanUndo(selector=h.Selector(prefix=prefix), is_restore=True, time=time_s)
         assert shown([page async for page in server.pages(request)]) == differences
