@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
 import socket
 import ssl
 import time
@@ -24,13 +25,15 @@ log = logging.getLogger("lictor.node")
 ACCEPT_PAUSE_S = 0.1
 ACCEPTS_PER_ITERATION = 64
 BURST = 128
+CALM_S = 0.5
 
 
 class Pace(NamedTuple):
     """How quickly a listener accepts.
 
-    After `BURST` connections, it accepts one in each iteration and ``per_s`` more in each second. So a flood cannot
-    keep the iterations long, which would delay Raft and established clients.
+    Each iteration accepts one connection. Further ones have a ration of `BURST`, which refills at ``per_s``. Once a
+    flood has used it up, it stays empty until no connection has had to wait for `CALM_S`. So a flood cannot keep the
+    iterations long, which would delay Raft and established clients.
     """
 
     per_iteration: int
@@ -76,7 +79,7 @@ class Acceptor:
         try:
             for _ in range(self._per_iteration):
                 self._on_accept(*listening.accept())
-                if self._ration is not None and not self._ration.take(time.monotonic()):
+                if not self._may_accept_more(listening):
                     return
         except (BlockingIOError, ConnectionAbortedError):
             pass
@@ -85,6 +88,23 @@ class Acceptor:
             loop = asyncio.get_running_loop()
             loop.remove_reader(listening)
             loop.call_later(ACCEPT_PAUSE_S, self._resume, listening)
+
+    def _may_accept_more(self, listening: socket.socket) -> bool:
+        if self._ration is None:
+            return True
+        if not _has_waiting(listening):
+            return False
+        now = time.monotonic()
+        if self._ration.take(now):
+            return True
+        self._ration.empty_until(now + CALM_S)
+        return False
+
+
+def _has_waiting(listening: socket.socket) -> bool:
+    poller = select.poll()
+    poller.register(listening, select.POLLIN)
+    return bool(poller.poll(0))
 
 
 class ProtocolServer(Acceptor):

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import socket
 from contextlib import ExitStack, closing
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 from aiohttp import web
 
+from node.host import accepting
 from node.host.accepting import BURST, PLAIN, TLS, UNRATIONED, Acceptor, Pace
 from node.host.http_site import HttpSite
 from node.host.inherited_listeners import listening_sockets
@@ -43,13 +46,18 @@ async def batches(pace: Pace, count: int) -> list[int]:
 @pytest.mark.parametrize(
     ("pace", "count", "expected"),
     [
-        (PLAIN._replace(per_s=0), BURST + 3, [64, 64, 1, 1, 1]),
+        (PLAIN._replace(per_s=1e-6), BURST + 3, [64, 64, 1, 1, 1]),
         (UNRATIONED, BURST + 3, [64, 64, 3]),
         (TLS, 10, [4, 4, 2]),
     ],
 )
 def test_an_iteration_accepts_a_bounded_number(pace: Pace, count: int, expected: list[int]) -> None:
     assert uvloop.run(batches(pace, count)) == expected
+
+
+def test_the_ration_does_not_refill_during_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(accepting, "time", Mock(monotonic=itertools.count(1, 0.001).__next__))
+    assert uvloop.run(batches(PLAIN, 2 * BURST))[-50:] == [1] * 50
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
