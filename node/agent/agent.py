@@ -57,6 +57,7 @@ from raftstate.model.rows.catalog import (
     Node,
     ServiceInstance,
 )
+from raftstate.model.rows.new_defaults import NewDefault
 
 log = logging.getLogger("lictor.agent")
 
@@ -124,8 +125,15 @@ class LocalAgent:
         self.node_id = ""
         self._tasks = Tasks("agent")
 
+    async def has_default(self, default: NewDefault) -> bool:
+        """Whether a new default is in effect. During an outage, this is the last known value."""
+        if self.sync.has_leader:
+            await self._new_defaults.ready(self.options.register_wait_s)
+        return default.name in (self._new_defaults.row or ())
+
     async def start(self) -> None:
         """Load the saved registrations; start checks, leaf certificates and anti-entropy."""
+        self._new_defaults = self.views.acquire("config.new_defaults")
         self.node_id = await asyncio.to_thread(node_id, self.options.data_dir)
         services, checks = await asyncio.to_thread(self.store.load)
         await self.ttl_states.start()

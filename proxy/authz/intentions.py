@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.key_refresh import KeyWait
+from proxy.authz.other_spellings import OtherSpellings, Side, has_capitals, restricted
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
@@ -34,6 +35,7 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.wording import describe_ports
 
+RESTRICTED_PAIRS_MAX = 4096
 SideKey = str | tuple[str, str]
 """``*``, a service's name, or (service, instance id)."""
 
@@ -154,13 +156,21 @@ class Policy:
     """An immutable set of compiled intentions, created by :func:`compile_policy`."""
 
     def __init__(
-        self, rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]], default_allow: bool, verifier: JwtVerifier
+        self,
+        rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]],
+        default_allow: bool,
+        verifier: JwtVerifier,
+        intentions: list[Intention],
     ) -> None:
         """``rules``: by the source's peer (empty for none), the destination and the source."""
         self.default_allow = default_allow
         self._verifier = verifier
-        self._rules = rules.get("", {})
         self._rules_by_peer = rules
+        self._intentions = intentions
+        self._has_capitals = has_capitals(intentions)
+        self._spellings: OtherSpellings | None = None
+        self._restricted: dict[tuple[str, str, str, str, str], _Rule | None] = {}
+        """The results of `_match` in which other spellings may have a part."""
         self._last_query: tuple[Identity, str, str] | None = None
         """The source, service and instance of the last lookup."""
         self._last_rule: _Rule | None = None
@@ -273,19 +283,41 @@ class Policy:
 
     def _look_up(self, source: Identity, service: str, instance: str) -> _Rule | None:
         if source.peer:
-            rule = _match(self._rules_by_peer.get(source.peer, {}), source.service, "", service, instance)
+            rule = self._match(source.peer, source.service, "", service, instance)
             return rule or _no_peer_intention(source.peer)
-        rule = _match(self._rules, source.service, source.instance, service, instance)
+        rule = self._match("", source.service, source.instance, service, instance)
         if rule is None or not source.cluster:
             return rule
         # An instance with the same ID in another datacenter is a different one, or the intention was replicated from
         # there. So an instance's intention may restrict such a caller, but must not grant it anything.
-        for_service = _match(self._rules, source.service, "", service, instance)
+        for_service = self._match("", source.service, "", service, instance)
         limit = for_service.strictness if for_service is not None else 2 if self.default_allow else 0
         return rule if rule.strictness < limit else for_service
 
+    def _match(self, peer: str, source: str, source_instance: str, service: str, instance: str) -> _Rule | None:
+        rule = _match_exactly(self._rules_by_peer.get(peer, {}), source, source_instance, service, instance)
+        if not self._has_capitals and source.islower() and service.islower():
+            return rule
+        is_allowed = rule.connection.allowed if rule is not None else self.default_allow and not peer
+        if not is_allowed:
+            return rule
+        key = (peer, source, source_instance, service, instance)
+        if key not in self._restricted:
+            if len(self._restricted) >= RESTRICTED_PAIRS_MAX:
+                self._restricted.clear()
+            self._restricted[key] = self._restrict(rule, peer, (source, source_instance), (service, instance))
+        return self._restricted[key]
 
-def _match(
+    def _restrict(self, rule: _Rule | None, peer: str, source: Side, destination: Side) -> _Rule | None:
+        """Apply the intentions in other spellings to a rule that allows calls, or to a default of allow."""
+        if self._spellings is None:
+            self._spellings = OtherSpellings(self._intentions)
+        granted = rule.connection.intention if rule is not None else None
+        remaining = restricted(granted, self._spellings.restrictions(peer, source, destination))
+        return rule if remaining is None or remaining is granted else _compile(remaining)
+
+
+def _match_exactly(
     rules: dict[SideKey, dict[SideKey, _Rule]], source: str, source_instance: str, service: str, instance: str
 ) -> _Rule | None:
     for destination in ((service, instance), service, WILDCARD):
@@ -319,7 +351,8 @@ def compile_policy(
     ``port`` is the destination's port (`for_port`). If it is not known, every intention with ``Ports`` denies.
     """
     rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]] = {}
-    for intention in intentions if port is None else for_port(intentions, port):
+    rows = list(intentions if port is None else for_port(intentions, port))
+    for intention in rows:
         rule = _compile(intention)
         by_destination = rules.setdefault(intention.source_peer, {})
         by_source = by_destination.setdefault(_key(intention.destination_name, intention.destination_service), {})
@@ -328,7 +361,10 @@ def compile_policy(
         if existing is None or rule.strictness < existing.strictness:
             by_source[key] = rule
     return Policy(
-        rules, default_allow, verifier or JwtVerifier(unavailable_reason="JWT verification is not available here")
+        rules,
+        default_allow,
+        verifier or JwtVerifier(unavailable_reason="JWT verification is not available here"),
+        rows,
     )
 
 

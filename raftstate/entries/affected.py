@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.compiler import compile_plan
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
@@ -13,7 +14,9 @@ from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER
 from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.entries.schema import BadEntry
+from raftstate.model.levels import LEVEL
 from raftstate.model.values.keyed_changes import with_items
+from raftstate.model.values.name_case import name_key
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
@@ -21,8 +24,10 @@ _CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.nam
 """The kinds of entries that define the routing of the service that they are named after."""
 
 
-def apply_changes(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
+def apply_changes(changes: Changes, entries: Entries) -> Entries:
     """Return the entries as they are after the changes."""
+    if isinstance(entries, AnyCaseEntries):
+        return AnyCaseEntries(apply_changes(changes, entries.exact))
     return with_items(dict(entries), changes)
 
 
@@ -34,40 +39,41 @@ def affected_by(changes: Changes, entries: Entries) -> list[str]:
     affected = {name for kind, name in changes if kind in (*_CHAIN_KINDS, SERVICE_DEFAULTS.name)}
     if not affected:
         return []
+    key_of = name_key if isinstance(entries, AnyCaseEntries) else str
     referrers: dict[str, set[str]] = {}
     for (entry_kind, entry_name), item in new_entries.items():
         if entry_kind in _CHAIN_KINDS:
-            for service in KINDS[entry_kind].references(item):
-                referrers.setdefault(service, set()).add(entry_name)
+            for service in (entry_name, *KINDS[entry_kind].references(item)):
+                referrers.setdefault(key_of(service), set()).add(entry_name)
     pending = list(affected)
     while pending:
-        for service in referrers.get(pending.pop(), ()):
+        for service in referrers.get(key_of(pending.pop()), ()):
             if service not in affected:
                 affected.add(service)
                 pending.append(service)
     return sorted(affected)
 
 
-def combined_problem(changes: Changes, entries: Entries, datacenter: str, *, local_only: bool = False) -> str:
+def combined_problem(changes: Changes, entries: Entries, datacenter: str, *, level: int = LEVEL) -> str:
     """Return why the changes, applied together, would break a plan that compiles now; empty if they would not.
 
     In ``changes``, None deletes an entry. A plan that is already broken may stay broken, so that it can be fixed in
-    several steps. ``local_only``: see `compile_plan`.
+    several steps. ``level``: see `compile_plan`.
     """
     after = apply_changes(changes, entries)
     for service in affected_by(changes, entries):
-        problem = _problem(service, after, datacenter, local_only)
-        if problem and not _problem(service, entries, datacenter, local_only):
+        problem = _problem(service, after, datacenter, level)
+        if problem and not _problem(service, entries, datacenter, level):
             return f"{problem} (this would break the routing of {service!r})"
     return ""
 
 
-def _problem(service: str, entries: Entries, datacenter: str, local_only: bool) -> str:
+def _problem(service: str, entries: Entries, datacenter: str, level: int) -> str:
     def lookup(kind: str, name: str) -> Mapping[str, Any] | None:
         return entries.get((kind, name))
 
     try:
-        compile_plan(service, lookup, datacenter, local_only=local_only)
+        compile_plan(service, lookup, datacenter, level=level)
     except BadEntry as error:
         return str(error)
     return ""

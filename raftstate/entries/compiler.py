@@ -33,6 +33,7 @@ from raftstate.entries.kinds.service_resolver import (
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
 from raftstate.entries.schema import BadEntry, NamespacedSchema
+from raftstate.model.levels import LEVEL
 from raftstate.model.proxy import plan as model
 from raftstate.model.proxy.plan import (
     Balancing,
@@ -56,6 +57,8 @@ Lookup = Callable[[str, str], Mapping[str, Any] | NamespacedSchema | None]
 """(kind, name) -> the entry, as a mapping or already parsed, or None."""
 SPLITS_MAX = 1024
 """The maximum number of splits in one splitter, including the splits of nested splitters."""
+SPLIT_PROTOCOL_LEVEL = 8
+"""From this feature level on, a name that is split between HTTP services takes their protocol, as in Consul."""
 NODES_MAX = 4096
 NESTING_MAX = 64
 """The maximum nesting depth of splitters. It applies only to a plan that is compiled with a budget."""
@@ -88,20 +91,19 @@ def compile_plan(
     at_gateway: bool = False,
     budget: Budget | None = None,
     cluster: str = "",
-    local_only: bool = False,
+    level: int = LEVEL,
     port: str = "",
 ) -> Plan:
     """Compile the plan of ``service``. Raises :class:`BadEntry`, which names the entry and field at fault.
 
     ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
-    raise :class:`OverBudget`. ``cluster``: the linked cluster in which the service is called. ``local_only``: reject
-    targets in other clusters, as servers below feature level 2 do. ``port``: a named port, to which only
-    resolvers apply.
+    raise :class:`OverBudget`. ``cluster``: the linked cluster in which the service is called. ``level``: reject
+    what the servers of that feature level reject. ``port``: a named port, to which only resolvers apply.
     """
     if peer_of(cluster):
         return plain_plan(service, datacenter, cluster, port=port)
     at_gateway = at_gateway or is_listener(service)
-    return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, local_only, port).plan()
+    return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, level, port).plan()
 
 
 def plain_plan(service: str, datacenter: str, cluster: str, protocol: str = "", port: str = "") -> Plan:
@@ -154,20 +156,24 @@ class _Compiler:
         cluster: str,
         at_gateway: bool,
         budget: Budget | None,
-        local_only: bool,
+        level: int,
         port: str,
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
-        self._at_gateway, self._budget, self._local_only = at_gateway, budget, local_only
+        self._at_gateway, self._budget, self._level = at_gateway, budget, level
         self._cluster, self._port = cluster, port
         self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
         self._protocol = self._protocol_of(service)
+        self._awaits_protocol = False
+        """Whether the next target determines the protocol."""
 
     def plan(self) -> Plan:
         service = self._service
         router: RouterEntry | None = None if self._port else self._entry(ROUTER, service)
+        only_splits = router is None and not self._port and self._entry(SPLITTER, service) is not None
+        self._awaits_protocol = only_splits and self._level >= SPLIT_PROTOCOL_LEVEL
         start = self._route(router) if router is not None else self._start_node(service, "", ROUTER, service, "")
         node = self._nodes[start]
         is_default = (
@@ -365,6 +371,9 @@ class _Compiler:
         return self._protocol_of(service) if self._at_gateway and not is_listener(service) else ""
 
     def _require_same_protocol(self, service: str, kind: str, name: str, path: str) -> None:
+        if self._awaits_protocol and self._protocol_of(service) in model.HTTP_PROTOCOLS:
+            self._protocol = self._protocol_of(service)
+        self._awaits_protocol = False
         ours, theirs = self._protocol or "tcp", self._protocol_of(service) or "tcp"
         if ours != theirs and not self._at_gateway:  # a gateway serves several protocols on one port
             raise BadEntry(
@@ -402,7 +411,7 @@ class _Compiler:
         if not (reference.datacenter or reference.peer):
             return default
         cluster = cluster_of(reference.datacenter, reference.peer, self._datacenter)
-        if self._local_only and (reference.peer or reference.datacenter != self._datacenter):
+        if self._level < 2 and (reference.peer or reference.datacenter != self._datacenter):
             text = (
                 f"calls to {describe_cluster(cluster or reference.datacenter)} need feature level 2: upgrade all "
                 "servers first"

@@ -12,6 +12,8 @@ from raftstate.entries.ingress import INGRESS, services_behind_ingress
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.entries.kinds.http_route import HTTP_ROUTE, HttpRouteEntry, Parent
 from raftstate.entries.kinds.tcp_route import TCP_ROUTE, TcpRouteEntry
+from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
+from raftstate.model.proxy.external import GatewayLink
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 """By kind and name."""
@@ -111,3 +113,27 @@ def services_behind(
             elif hosts := common_hosts(listener.hostname, route.hostnames):
                 for name in dict.fromkeys(service.name for rule in route.rules for service in rule.services):
                     yield name, listener, hosts
+
+
+def ingress_rows(gateway: str, entries: Entries, all_services: Iterable[str]) -> list[dict[str, Any]]:
+    """Return `services_behind` in the form of Consul's ``/v1/catalog/gateway-services``."""
+    kind = API_GATEWAY.name if (API_GATEWAY.name, gateway) in entries else INGRESS
+    explicit = {(service, listener.port) for service, listener, _ in services_behind(gateway, entries)}
+    rows = []
+    for service, listener, hosts in services_behind(gateway, entries, all_services):
+        row = _row(gateway, kind, service) | {"Port": listener.port, "Protocol": listener.protocol}
+        if named := [host for host in hosts if kind == INGRESS or host != "*"]:
+            row["Hosts"] = named
+        if (service, listener.port) not in explicit:
+            row["FromWildcard"] = True
+        rows.append(row)
+    return rows
+
+
+def external_rows(gateway: str, links: Iterable[GatewayLink]) -> list[dict[str, Any]]:
+    """Like `ingress_rows`, for a terminating gateway."""
+    return [msgspec.to_builtins(link) | _row(gateway, TERMINATING_GATEWAY.name, link.service) for link in links]
+
+
+def _row(gateway: str, kind: str, service: str) -> dict[str, Any]:
+    return {"Gateway": {"Name": gateway}, "Service": {"Name": service}, "GatewayKind": kind}

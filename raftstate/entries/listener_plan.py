@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from raftstate.entries.any_case import EntrySpellings
 from raftstate.entries.compiler import DEFAULTS, GLOBAL, RESOLVER, ROUTER, SPLITTER, compile_plan
 from raftstate.entries.gateway_routes import AttachedRoutes, Entry, common_hosts, selectors
 from raftstate.entries.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
@@ -26,6 +27,7 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.ports import split_port_reference
 from raftstate.model.values.keyed_changes import changed_items, with_items
 from raftstate.model.values.listener_name import ACME_LISTENER, is_listener
+from raftstate.model.values.name_case import name_key
 
 _NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)
 CHAIN_KINDS = (GLOBAL, DEFAULTS, ROUTER, SPLITTER, RESOLVER)
@@ -84,22 +86,32 @@ class ServicePlans:
         self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in CHAIN_KINDS}
         self._dependents: dict[tuple[str, str], set[str]] = {}
         """The services whose plans depend on each entry, including entries that do not exist."""
+        self._spellings = EntrySpellings()
+        self._respelled: set[str] = set()
+        """The services with an entry in another spelling. Only the source knows whether it applies."""
 
     def refresh(self, source: Source, datacenter: str) -> None:
         """Load the current entries, and drop the plans that depend on changed ones."""
         if datacenter != self._datacenter:
             self._datacenter, self.plans, self._dependents = datacenter, {}, {}
+        self._source = source
+        while self._respelled:
+            self.plans.pop(self._respelled.pop(), None)
         for kind, before in self._entries.items():
             self._entries[kind] = dict(source.listing(kind))
             for name in changed_items(before, self._entries[kind]):
-                for service in self._dependents.pop((kind, name), ()):
+                self._spellings.record((kind, name), exists=name in self._entries[kind])
+                for service in self._dependents.pop((kind, name_key(name)), ()):
                     self.plans.pop(service, None)
 
     def compile(self, service: str) -> Plan:
         """Return a service's plan, and cache it; it has ``error`` set if compilation fails."""
 
         def lookup(kind: str, name: str) -> Entry | None:
-            self._dependents.setdefault((kind, name), set()).add(service)
+            self._dependents.setdefault((kind, name_key(name)), set()).add(service)
+            if self._spellings.find_entry((kind, name)) != (kind, name):
+                self._respelled.add(service)
+                return self._source.lookup(kind, name)
             return self._entries[kind].get(name)
 
         name, port = split_port_reference(service)

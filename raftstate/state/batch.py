@@ -68,7 +68,7 @@ def _modify_index(store: Store, command: Any) -> int:
             row = store.intentions.by_id.get(command.id)
         case c.SetConfigEntry() | c.DeleteConfigEntry():
             entry = config_entries.get(store, command.kind, command.name).value
-            return 0 if entry is None else int(entry["ModifyIndex"])
+            return 0 if entry is None or entry["Name"] != command.name else int(entry["ModifyIndex"])
         case c.KVSet() | c.KVDelete():
             row = store.kv.rows.get(command.key)
         case c.UpsertPolicy(policy=Policy(id=id)) | c.DeletePolicy(id=id):

@@ -34,10 +34,11 @@ from raftstate.state.commands import (
     RegisterService,
 )
 from raftstate.state.kubernetes.tables import forget_node
-from raftstate.state.levels import level_of
+from raftstate.state.levels import AS_CONSUL_LEVEL, level_of
 from raftstate.state.migration_tables import migration_of
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
 from raftstate.state.step import Step, equal_except_indexes
+from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import in_order
 
 SIGNALS_LEVEL = 5
@@ -64,11 +65,13 @@ def register_check(step: Step, command: RegisterCheck) -> bool:
 
 def catalog_register(step: Step, command: CatalogRegister) -> bool:
     """Register a node with an instance and checks, atomically."""
+    command = with_stored_nodes(step.store, command)
     node = command.node
     if not (command.skip_node_update and node.node in step.store.nodes.rows):
         if command.external:
             _release_node_id(step, node)
-        put_node(step, node, needs_address=not (command.external and command.skip_node_update))
+        needs_address = not (command.external and command.skip_node_update)
+        put_node(step, node, needs_address=needs_address, external=command.external)
     if command.service is not None:
         service = command.service
         if service.node != node.node:
@@ -114,8 +117,8 @@ def _release_node_id(step: Step, node: Node) -> None:
         remove_node(step, owner)
 
 
-def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
-    """Store a node; its name and its ID must not belong to another node."""
+def put_node(step: Step, node: Node, *, needs_address: bool = True, external: bool = False) -> None:
+    """Store a node; its name and its ID must not belong to another node. ``external``: no agent is writing it."""
     nodes = step.store.nodes
     old = nodes.rows.get(node.node)
     if old is not None and equal_except_indexes(node, old):
@@ -130,7 +133,7 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
     if old is not None and old.id and node.id != old.id:
         if not node.id:
             node = msgspec.structs.replace(node, id=old.id)
-        elif not _is_down(step, node.node):
+        elif _is_reserved(step, node.node, external=external):
             raise Refused(
                 CONFLICT,
                 f"Node name {node.node} is reserved by node {old.id} with name {old.node} ({old.address}): "
@@ -153,9 +156,12 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
             touch_check(step, check)  # lists of checks can be filtered by node metadata
 
 
-def _is_down(step: Step, node: str) -> bool:
+def _is_reserved(step: Step, node: str, *, external: bool) -> bool:
+    """Whether a node keeps its name from one with another ID. As in Consul, a live agent does."""
     check = step.store.checks.rows.get((node, SERF_HEALTH))
-    return check is not None and check.status == CRITICAL
+    if check is None:
+        return not external or level_of(step.store) < AS_CONSUL_LEVEL
+    return check.status != CRITICAL
 
 
 def put_service(step: Step, service: ServiceInstance) -> None:

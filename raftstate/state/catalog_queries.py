@@ -21,8 +21,9 @@ from raftstate.model.rows.catalog import (
     ServiceInstance,
     to_catalog_service,
 )
+from raftstate.model.values.name_case import name_key
 from raftstate.state.catalog_tables import INSTANCE_LIST
-from raftstate.state.changes import WatchKey
+from raftstate.state.changes import WatchKey, folded
 from raftstate.state.external import gateways_to
 from raftstate.state.instance_health import HealthParts, health_parts, join_health, sorted_checks
 from raftstate.state.kubernetes import mesh_names
@@ -93,10 +94,11 @@ def service(store: Store, service: str, tags: Iterable[str] = ()) -> ReadResult:
 
 
 def connect(store: Store, service: str) -> ReadResult:
-    """The mesh endpoints of a service: its proxies and native instances."""
-    names = store.services.destination_spellings.of(service)
+    """The mesh endpoints of a service: its proxies and native instances, or those of its terminating gateways."""
+    gateways, watch = gateways_to(store, service)
+    names = (*store.services.destination_spellings.of(service), *gateways)
     rows = _instances_named(store.services.by_destination, names)
-    return store.result(_flat_rows(store, rows), *_keys(("connect",), names))
+    return store.result(_flat_rows(store, rows), *_keys(("connect",), names), *watch)
 
 
 def _flat_rows(store: Store, rows: list[ServiceInstance]) -> Iterable[CatalogService]:
@@ -110,7 +112,7 @@ def _with_tagged_addresses(store: Store, rows: list[ServiceInstance]) -> list[Se
 
 def node(store: Store, node: str) -> ReadResult:
     """A node and its instances, keyed by ID; None if the node does not exist."""
-    node = _node_name(store, node)
+    node = store.nodes.spellings.find(node)
     row = store.nodes.rows.get(node)
     value = None
     if row is not None:
@@ -161,7 +163,7 @@ def health_services(store: Store, services: Iterable[str]) -> ReadResult:
     """Like `health_service`, for several services at once."""
     by_name = store.services.by_name
     rows = [row for service in services for row in _in_order(by_name.get(service))]
-    return _health(store, rows, False, (INSTANCE_LIST,), ("checks",))
+    return _health(store, rows, False, (INSTANCE_LIST,), ("checks",), ("nodes",))
 
 
 def health_connect(store: Store, service: str, passing: bool = False) -> ReadResult:
@@ -243,7 +245,7 @@ def _changed_instances(store: Store, name: str, params: Mapping[str, Any], mark:
     else:
         return None
     if "_" in service:
-        mesh_name = (BY_MESH_NAME, service.lower())
+        mesh_name = (BY_MESH_NAME, name_key(service))
         if store.changed_at(mesh_name):
             return None
         extra_watch = [*extra_watch, mesh_name]
@@ -258,7 +260,7 @@ def _changed_instances(store: Store, name: str, params: Mapping[str, Any], mark:
     for group in (groups[name] for name in names if name in groups):
         keys = changed_keys & group.keys()
         rows.update(zip(keys, _with_health(store, [group[key] for key in keys]), strict=True))
-    watch = (*_keys(key_prefixes, names), *extra_watch)
+    watch = tuple(map(folded, (*_keys(key_prefixes, names), *extra_watch)))
     return ChangedRows(store.index_of(watch), watch, rows)
 
 
@@ -281,7 +283,7 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
 
 def health_node(store: Store, node: str) -> ReadResult:
     """All checks on a node."""
-    node = _node_name(store, node)
+    node = store.nodes.spellings.find(node)
     return store.result(list(sorted_checks(store.checks.by_node.get(node))), ("node-checks", node))
 
 
@@ -303,13 +305,8 @@ def health_state(store: Store, state: str = "any") -> ReadResult:
     return store.result(scan, watch)
 
 
-def _node_name(store: Store, name: str) -> str:
-    """Return the registered spelling of a node's name."""
-    return name if name in store.nodes.rows else store.nodes.spellings.of(name)[0]
-
-
 def _keys(key_prefixes: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:
-    return [(prefix, name) for name in names for prefix in key_prefixes]
+    return [(prefix, key) for key in dict.fromkeys(map(name_key, names)) for prefix in key_prefixes]
 
 
 def _instances_named(

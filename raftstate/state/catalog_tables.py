@@ -8,6 +8,7 @@ from typing import Any
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
 from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
+from raftstate.model.values.name_case import Spellings, name_key
 from raftstate.state.ordered_rows import OrderedRows
 from raftstate.state.recent import InstanceKey, RecentChanges
 from raftstate.state.table import Group, Table, UndoLog
@@ -20,31 +21,6 @@ INSTANCE_LIST = "service-places"
 
 Below feature level 5, an update changes it only with the service name or tags.
 """
-
-
-class Spellings:
-    """A case-insensitive index of registered names, because Consul ignores case."""
-
-    def __init__(self) -> None:
-        self._names: dict[str, set[str]] = {}
-
-    def add(self, name: str) -> None:
-        """Add a registered name."""
-        self._names.setdefault(name.lower(), set()).add(name)
-
-    def remove(self, name: str) -> None:
-        """Remove a name that is no longer registered."""
-        names = self._names[name.lower()]
-        names.remove(name)
-        if not names:
-            del self._names[name.lower()]
-
-    def of(self, name: str) -> tuple[str, ...]:
-        """Return all registered spellings of a name; if there is none, the name itself and its lower-case form."""
-        names = self._names.get(name.lower())
-        if names is None:
-            return (name,) if name.islower() else (name, name.lower())
-        return tuple(names) if len(names) == 1 else tuple(sorted(names))
 
 
 class ByName(dict[str, dict[InstanceKey, ServiceInstance]]):
@@ -131,7 +107,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
             (self.by_address, row.address),
             (self.by_id, row.id if typical else ""),
             (self.by_port, row.port if typical else 0),
-            (self.declaring_ports, (destination_of(row) or row.service).lower() if row.declared_ports else ""),
+            (self.declaring_ports, name_key(destination_of(row) or row.service) if row.declared_ports else ""),
             (self.gateways, row.service if row.kind in ALL_GATEWAYS else ""),
             (
                 self.dialed_directly,
@@ -139,7 +115,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
             ),
             (
                 self.with_virtual_address,
-                (destination_of(row) or row.service).lower() if REGISTERED_ADDRESS in row.tagged_addresses else "",
+                name_key(destination_of(row) or row.service) if REGISTERED_ADDRESS in row.tagged_addresses else "",
             ),
         )
 
@@ -150,6 +126,11 @@ class Services(Table[InstanceKey, ServiceInstance]):
             self._count_tags(old, -1)
         if new is not None and new.tags:
             self._count_tags(new, 1)
+
+    def is_in_mesh(self, name: str) -> bool:
+        """Whether a service has both an instance and a mesh endpoint, so that an ingress gateway's ``*`` has it."""
+        instances = self.by_name.get(name, {}).values()
+        return name in self.by_destination and any(row.kind == KIND_TYPICAL for row in instances)
 
     def _count_tags(self, row: ServiceInstance, change: int) -> None:
         counts = self.tags.setdefault(row.service, {})

@@ -3,13 +3,17 @@
 When all rows of a key are deleted, its index remains as a *tombstone*. The oldest tombstones are reaped, after which
 such a key reports its family's *floor*: the highest index reaped among keys with the same first element. An index may
 therefore be higher than necessary, but never goes backwards.
+
+A key with a service's or node's name is stored as that name is spelled. Queries watch its *folded* form, whose index
+is the highest of all spellings.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftstate.state.table import UndoLog, ValueTable
+from raftstate.model.values.name_case import name_key
+from raftstate.state.table import UndoLog, ValueTable, group_remove
 
 WatchKey = tuple[str, ...]
 """Names a part of the state that can be watched, such as ``("service", "web")``. The first element is its *family*.
@@ -18,6 +22,15 @@ WatchKey = tuple[str, ...]
 """
 
 TOMBSTONES_MAX = 8192
+_NAMED_FAMILIES = frozenset({
+    "service", "health", "connect", "connect-health", "service-checks", "node", "node-checks", "node-sessions",
+    "config", "intention-source", "intention-destination",
+})  # fmt: skip
+
+
+def folded(key: WatchKey) -> WatchKey:
+    """Return the watch key that changes with every spelling of this one."""
+    return tuple(map(name_key, key)) if key[0] in _NAMED_FAMILIES else key
 
 
 class Changes(ValueTable[WatchKey, int]):
@@ -28,12 +41,14 @@ class Changes(ValueTable[WatchKey, int]):
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
         self.tombstones: dict[WatchKey, None] = {}
+        self.spellings: dict[WatchKey, dict[WatchKey, None]] = {}
+        """By folded key: the stored keys that differ from it."""
 
     def record(self, marks: Mapping[WatchKey, int]) -> None:
-        """Record the keys that a command touched. Keys without tombstones, the common case, take a fast path."""
+        """Record the keys that a command touched. Known keys without tombstones take a fast path."""
         rows, tombstones = self.rows, self.tombstones
         for key, index in marks.items():
-            if index < 0 or key in tombstones or self._cursors:
+            if index < 0 or key in tombstones or key not in rows or self._cursors:
                 self.put(key, index)
             else:
                 rows[key] = index
@@ -43,6 +58,12 @@ class Changes(ValueTable[WatchKey, int]):
             self.tombstones[key] = None
         elif old is not None and old < 0:
             del self.tombstones[key]
+        if (common := folded(key)) == key:
+            return
+        if new is None:
+            group_remove(self.spellings, common, key)
+        else:
+            self.spellings.setdefault(common, {})[key] = None
 
 
 class Floors(ValueTable[str, int]):

@@ -8,27 +8,35 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftstate.entries import KINDS, BadEntry, check_entry, combined_problem, compile_plan
 from raftstate.entries.affected import Changes, Entries
+from raftstate.entries.any_case import AnyCaseEntries, EntryKey
 from raftstate.entries.checks import body_fields
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.kinds import kinds_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.plan import Plan
-from raftstate.model.rows.catalog import KIND_TYPICAL
+from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
+from raftstate.model.values.filter import may_select_in_list
 from raftstate.model.values.listener_name import is_listener
 from raftstate.state import service_intentions
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry
 from raftstate.state.in_use import require_unused
-from raftstate.state.levels import level_of
+from raftstate.state.levels import has_default, level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
+from raftstate.state.stored_names import ignores_case
 from raftstate.state.table import in_order
+
+NEW_DEFAULTS_KEY = ("config", "mesh", "mesh")
+"""The watch key of the entry that turns new defaults on and off."""
 
 
 def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> bool:
@@ -36,7 +44,7 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     require_valid_name(command.kind, command.name, level_of(step.store))
     if command.kind == service_intentions.KIND:
         return service_intentions.put(step, command.name, command.entry, command.cas_index)
-    key = (command.kind, command.name)
+    key = _replaced_key(step.store, command, within_batch=within_batch)
     old = step.store.config_entries.rows.get(key)
     if not cas_matches(command.cas_index, old):
         return False
@@ -45,11 +53,20 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
         entry = check_entry(command.kind, command.name, entry)
     except BadEntry as error:
         raise Refused(INVALID, str(error)) from error
+    new_key = (command.kind, command.name)
     if not within_batch:
-        require_valid_chains(step, {key: entry}, all_entries(step.store))
+        require_valid_chains(step, {key: None, new_key: entry}, all_entries(step.store))
+    if key != new_key:
+        step.remove(step.store.config_entries, key, deleted=("config", *key))
     row = ConfigEntry(command.kind, command.name, entry)
-    step.put(step.store.config_entries, row, ("config", *key), ("config-kind", command.kind), ("config-all",))
+    step.put(step.store.config_entries, row, ("config", *new_key), ("config-kind", command.kind), ("config-all",))
     return True
+
+
+def _replaced_key(store: Store, command: SetConfigEntry | DeleteConfigEntry, *, within_batch: bool) -> EntryKey:
+    """Return the key of the entry that a command changes. A batch is planned from exact names."""
+    key = (command.kind, command.name)
+    return key if within_batch or not ignores_case(store) else store.config_entries.spellings.find_entry(key)
 
 
 def require_valid_name(kind: str, name: str, level: int = LEVEL) -> None:
@@ -70,7 +87,7 @@ def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False
     """Delete an entry; deleting a missing one succeeds. ``within_batch``: see `put`."""
     if command.kind == service_intentions.KIND:
         return service_intentions.delete(step, command.name, command.cas_index)
-    key = (command.kind, command.name)
+    key = _replaced_key(step.store, command, within_batch=within_batch)
     old = step.store.config_entries.rows.get(key)
     if not cas_matches(command.cas_index, old):
         return False
@@ -88,9 +105,15 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
     return {key: row.entry for key, row in store.config_entries.rows.items()}
 
 
+def as_looked_up(store: Store, entries: Entries) -> Entries:
+    """Return entries in which a lookup finds what it would in this store."""
+    return AnyCaseEntries(entries) if ignores_case(store) else entries
+
+
 def require_valid_chains(step: Step, changes: Changes, entries: Entries) -> None:
     """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
-    if problem := combined_problem(changes, entries, datacenter_of(step.store), local_only=level_of(step.store) < 2):
+    entries = as_looked_up(step.store, entries)
+    if problem := combined_problem(changes, entries, datacenter_of(step.store), level=level_of(step.store)):
         raise Refused(INVALID, problem)
 
 
@@ -108,9 +131,29 @@ class StoredEntries:
 
     def lookup(self, kind: str, name: str) -> Mapping[str, Any] | None:
         """Return an entry, or None."""
-        self.watch["config", kind, name] = None
-        row = self._store.config_entries.rows.get((kind, name))
+        row = self.row(kind, name)
         return None if row is None else self._store.config_entries.readable(row)
+
+    def row(self, kind: str, name: str) -> ConfigEntry | None:
+        """Like `lookup`, for the stored row."""
+        self.watch["config", kind, name] = None
+        table = self._store.config_entries
+        if (row := table.rows.get((kind, name))) is not None:
+            return row
+        if (row := table.rows.get(table.spellings.find_entry((kind, name)))) is None:
+            return None
+        self.watch[NEW_DEFAULTS_KEY] = None
+        return row if ignores_case(self._store) else None
+
+    def with_filter_meaning(self, plan: Plan) -> Plan:
+        """Return a plan whose subsets have this cluster's meaning of negated filters."""
+        affected = [item for item in plan.targets.values() if item.subset and may_select_in_list(item.subset_filter)]
+        if not affected:
+            return plan
+        self.watch[NEW_DEFAULTS_KEY] = None
+        if not has_default(self._store, FILTER_ANY_ELEMENT):
+            return plan
+        return replace(plan, targets=plan.targets | {item.id: replace(item, any_element=True) for item in affected})
 
     def listing(self, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
         """Return the entries of a kind with their names."""
@@ -122,9 +165,7 @@ class StoredEntries:
         """Yield the services of the mesh."""
         self.watch["services",] = None
         table = self._store.services
-        for name in table.by_destination:
-            if any(row.kind == KIND_TYPICAL for row in table.by_name.get(name, {}).values()):
-                yield name
+        yield from filter(table.is_in_mesh, table.by_destination)
 
 
 def chain(store: Store, service: str, datacenter: str = "", cluster: str = "", port: str = "") -> ReadResult:
@@ -141,6 +182,7 @@ def chain(store: Store, service: str, datacenter: str = "", cluster: str = "", p
         plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster, port=port)
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
+    plan = source.with_filter_meaning(plan)
     return store.result(plan, *source.watch)
 
 
@@ -148,6 +190,7 @@ def gateway_plan(store: Store, service: str, datacenter: str = "") -> ReadResult
     """The plan of a gateway's listener. Routes and nodes that have not changed are the same objects as before."""
     source = StoredEntries(store)
     plan = store.config_entries.listeners.plan(service, source, datacenter or datacenter_of(store))
+    plan = source.with_filter_meaning(plan)
     return store.result(plan, *source.watch)
 
 
@@ -167,8 +210,9 @@ def get(store: Store, kind: str, name: str) -> ReadResult:
     """An entry in Consul's form, or None."""
     if kind == service_intentions.KIND:
         return service_intentions.get(store, name)
-    row = store.config_entries.rows.get((kind, name))
-    return store.result(None if row is None else _entry_response(store, row), ("config", kind, name))
+    source = StoredEntries(store)
+    row = source.row(kind, name)
+    return store.result(None if row is None else _entry_response(store, row), *source.watch)
 
 
 def list_kind(store: Store, kind: str = "") -> ReadResult:

@@ -14,6 +14,7 @@ from raftstate.entries.schema import BadEntry
 from raftstate.model.proxy.plan import ResolverNode, Split, SplitterNode
 from raftstate.model.rows.catalog import KIND_TYPICAL
 from raftstate.model.rows.peering import ROUTING_FIELD, ExportedSplit, ExportedTarget
+from raftstate.model.values.name_case import name_key
 from raftstate.state.changes import WatchKey
 from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.result import ReadResult
@@ -37,12 +38,12 @@ def _matches_wildcard(store: Store, service: str) -> bool:
     """Whether ``*`` exports a service. It leaves out the servers, proxies and gateways."""
     services = store.services
     rows = (row for name in services.spellings.of(service) for row in services.by_name.get(name, {}).values())
-    return service.lower() != SERVERS_SERVICE and all(row.kind == KIND_TYPICAL for row in rows)
+    return name_key(service) != SERVERS_SERVICE and all(row.kind == KIND_TYPICAL for row in rows)
 
 
 def _consumers(store: Store, service: str) -> set[str]:
-    names = (service.lower(), WILDCARD) if _matches_wildcard(store, service) else (service.lower(),)
-    return {item["Peer"] for name, consumers in _exports(store) if name.lower() in names for item in consumers}
+    names = (name_key(service), WILDCARD) if _matches_wildcard(store, service) else (name_key(service),)
+    return {item["Peer"] for name, consumers in _exports(store) if name_key(name) in names for item in consumers}
 
 
 def _is_established(store: Store, peer: str) -> bool:
@@ -70,7 +71,7 @@ def _resolved(store: Store, *, only_routed: bool = False) -> dict[str, set[str]]
         else:
             services = [name]
         for service in services:
-            peers = resolved.setdefault(spellings.setdefault(service.lower(), service), set())
+            peers = resolved.setdefault(spellings.setdefault(name_key(service), service), set())
             peers.update(item["Peer"] for item in consumers)
     return resolved
 
@@ -88,7 +89,9 @@ def exported_to(store: Store, peer: str, *, only_routed: bool = False) -> list[s
 def applies_routing(entry: Mapping[str, Any], service: str, peer: str) -> bool:
     """Whether an ``exported-services`` entry applies an exported service's resolver and splitter to a peer."""
     return any(
-        export.get(ROUTING_FIELD) and export["Name"].lower() in (service.lower(), WILDCARD) and item["Peer"] == peer
+        export.get(ROUTING_FIELD)
+        and name_key(export["Name"]) in (name_key(service), WILDCARD)
+        and item["Peer"] == peer
         for export in entry.get("Services") or ()
         for item in export["Consumers"]
     )
@@ -115,7 +118,7 @@ def exported_splits(
         targets = tuple(
             ExportedTarget(target.service, target.subset, target.filter, target.only_passing)
             for target in map(plan.targets.__getitem__, (node.target, *node.failover))
-            if not target.cluster and target.service.lower() in exported
+            if not target.cluster and name_key(target.service) in exported
         )
         if targets:
             splits.append(ExportedSplit(split.weight, targets))

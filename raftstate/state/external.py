@@ -13,6 +13,7 @@ from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
 from raftstate.model.proxy.external import GatewayLink
 from raftstate.model.rows.catalog import KIND_TYPICAL
 from raftstate.model.rows.registration_limits import mesh_names
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import from_fields_of
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
@@ -31,13 +32,13 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     entries = store.config_entries.by_external
     if not entries:
         return [], watch
-    lower_name = service.lower()
+    lower_name = name_key(service)
     gateways = {gateway for _, gateway in entries.get(lower_name, ())}
-    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != lower_name]:
+    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if name_key(gateway) != lower_name]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
         gateways.update(wildcard_gateways if _is_external(store, service) else ())
     # A gateway never links itself.
-    return sorted(gateway for gateway in gateways if gateway.lower() != lower_name), watch
+    return sorted(gateway for gateway in gateways if name_key(gateway) != lower_name), watch
 
 
 def _is_external(store: Store, service: str) -> bool:
@@ -60,26 +61,26 @@ def services_of(store: Store, gateway: str) -> ReadResult:
     """The services that a gateway's entry links, with ``*`` expanded to every service without a sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
     entry = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
-    explicit = {service.name.lower(): service for service in entry.services or () if service.name != ALL}
+    explicit = {name_key(service.name): service for service in entry.services or () if service.name != ALL}
     links = [from_fields_of(GatewayLink, item, service=item.name) for item in explicit.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
     if (wildcard := next((service for service in entry.services or () if service.name == ALL), None)) is not None:
         watch += [("services",), (INSTANCE_LIST,), ("config-kind", SERVICE_DEFAULTS.name)]
         link = from_fields_of(GatewayLink, wildcard, service=ALL, from_wildcard=True)
-        excluded = {*explicit, gateway.lower()}
-        links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in excluded]
+        excluded = {*explicit, name_key(gateway)}
+        links += [replace(link, service=name) for name in _all_external(store) if name_key(name) not in excluded]
     return store.result(sorted(links, key=attrgetter("service")), *watch)
 
 
 def _all_external(store: Store) -> set[str]:
     """Return the services for which `_is_external` holds."""
     services = store.services
-    in_mesh = set(map(str.lower, services.by_destination))
-    with_port = {row.service.lower() for rows in services.by_port.values() for row in rows.values()}
+    in_mesh = set(map(name_key, services.by_destination))
+    with_port = {name_key(row.service) for rows in services.by_port.values() for row in rows.values()}
     entries = store.config_entries.by_kind.get(SERVICE_DEFAULTS.name, {}).values()
     names = mesh_names((*services.by_name, *[row.name for row in entries]))
-    candidates = {name for name in names if name.lower() in with_port}
+    candidates = {name for name in names if name_key(name) in with_port}
     candidates.update(
         [row.name for row in entries if row.entry.get("Destination") and stored_destination(row.entry) is not None]
     )
-    return {name for name in candidates if name.lower() not in in_mesh} - {"consul"}
+    return {name for name in candidates if name_key(name) not in in_mesh} - {"consul"}

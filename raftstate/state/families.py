@@ -32,6 +32,7 @@ from raftstate.state import (
     exports,
     exposed_keys,
     external,
+    gateway_queries,
     host_certificates,
     hosts,
     intentions,
@@ -61,6 +62,7 @@ from raftstate.state import (
 )
 from raftstate.state import certificate_authority as ca
 from raftstate.state import commands as c
+from raftstate.state.dependencies import DEPENDS_ON, TABLES, depending_on
 from raftstate.state.kubernetes import listings as kubernetes_listings
 from raftstate.state.kubernetes import routes as kubernetes_routes
 from raftstate.state.kubernetes import tables as kubernetes_tables
@@ -171,6 +173,7 @@ FAMILIES: dict[str, Family] = {
         queries={
             "config.get": config_entries.get, "config.list": config_entries.list_kind,
             "discovery.chain": config_entries.chain, "gateway.services": external.services_of,
+            "gateway.backends": gateway_queries.backends, "health.ingress": gateway_queries.health_ingress,
             "gateway.plan": config_entries.gateway_plan, "gateway.trust": config_entries.gateway_trust,
         },
     ),
@@ -373,6 +376,9 @@ def start_query(store: Store, name: str, params: Mapping[str, Any] | None = None
     query, parameters = find_query(name)
     params = params or {}
     if params.keys() != parameters.keys():
+        if DEPENDS_ON in params and TABLES.keys() >= set(params[DEPENDS_ON]):
+            own = {key: value for key, value in params.items() if key != DEPENDS_ON}
+            return depending_on(store, start_query(store, name, own), params[DEPENDS_ON])
         for parameter in params:
             if parameter not in parameters:
                 raise BadQuery(

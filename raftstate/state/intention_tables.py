@@ -7,7 +7,7 @@ from typing import Any
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.intention import Intention
-from raftstate.state.changes import WatchKey
+from raftstate.state.changes import WatchKey, folded
 from raftstate.state.table import Group, Table, UndoLog
 
 IntentionKey = tuple[str, str, str, str]
@@ -48,6 +48,8 @@ class Intentions(Table[IntentionKey, Intention]):
         super().__init__(undo_log)
         self.by_id: dict[str, Intention] = {}
         self.by_watch: dict[WatchKey, dict[IntentionKey, Intention]] = {}
+        self.by_folded_watch: dict[WatchKey, dict[IntentionKey, Intention]] = {}
+        """Like ``by_watch``, with all spellings of a name in one group."""
         self.by_names: dict[tuple[str, str], dict[IntentionKey, Intention]] = {}
         """Intentions by (source name, destination name), ignoring the two service fields."""
 
@@ -57,6 +59,7 @@ class Intentions(Table[IntentionKey, Intention]):
     def groups(self, row: Intention) -> Iterable[Group[IntentionKey, Intention]]:
         for watch in intention_watch_keys(intention_key(row)):
             yield self.by_watch, watch
+            yield self.by_folded_watch, folded(watch)
         yield self.by_names, (row.source_name, row.destination_name)
 
     def reindex(self, key: IntentionKey, old: Intention | None, new: Intention | None) -> None:

@@ -36,7 +36,7 @@ from raftstate.model.rows.registration_limits import is_mesh_name
 from raftstate.model.values.clusters import cluster_name_problem
 from raftstate.state import entry_jwt, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
-from raftstate.state.changes import WatchKey
+from raftstate.state.changes import WatchKey, folded
 from raftstate.state.commands import DeleteIntention, UpsertIntention
 from raftstate.state.intention_tables import intention_key, intention_watch_keys
 from raftstate.state.names import require_description, require_meta, require_name, require_service_name, require_text
@@ -386,7 +386,7 @@ def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
     """The intentions that may apply to a service as ``source`` or ``destination``, highest precedence first.
 
     With ``instance``, that instance's intentions are included too; ``*`` selects every instance. Sources in peers
-    are omitted; see `of_peers`.
+    are omitted; see `of_peers`. Other spellings of the name are included, because their denials apply.
     """
     rows, watch = _matching(store, by, name, instance)
     return store.result(in_order(row for row in rows if not row.source_peer), *watch)
@@ -409,8 +409,8 @@ def _matching(store: Store, by: str, name: str, instance: str) -> tuple[list[Int
         watch.append((family, WILDCARD))
         if instance:
             watch.append((family, name, instance))
-    groups = store.intentions.by_watch
-    return [row for key in watch for row in groups.get(key, {}).values()], watch
+    groups = store.intentions.by_folded_watch
+    return [row for key in watch for row in groups.get(folded(key), {}).values()], watch
 
 
 def resolve(store: Store, reference: str) -> ReadResult:

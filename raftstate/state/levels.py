@@ -8,6 +8,7 @@ from raftstate.entries import KINDS, BadEntry, check_entry
 from raftstate.entries.checks import body_fields, read_entry
 from raftstate.entries.schema import type_info_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys, level_required_by_value
+from raftstate.model.rows import new_defaults
 from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.state.commands import Batch, SetConfigEntry, Txn
 from raftstate.state.store import Store
@@ -17,12 +18,20 @@ HOLD_KEY = f"{INTERNAL_PREFIX}level-hold/{LEVEL}"
 """The seconds for which `LEVEL` is still held back, so that an upgrade can be rolled back. A new cluster has 0."""
 TXN_OPERATIONS_MAX_AT_LEVEL_0 = 64
 """The maximum number of operations in a transaction at level 0."""
+AS_CONSUL_LEVEL = 8
+"""Below this level, some catalog writes, transactions and splitters have the outcomes of 0.9.0, not Consul's."""
 
 
 def level_of(store: Store) -> int:
     """Return the cluster's level. It is 0 while any server may predate feature levels."""
     row = store.kv.rows.get(KEY)
     return int(row.value) if row is not None and row.value is not None and row.value.isdigit() else 0
+
+
+def has_default(store: Store, default: new_defaults.NewDefault) -> bool:
+    """Whether a new default is in effect."""
+    row = store.kv.rows.get(new_defaults.KEY)
+    return row is not None and default.name.encode() in (row.value or b"").split()
 
 
 def remaining_hold_s(store: Store) -> int | None:

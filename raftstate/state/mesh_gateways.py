@@ -14,6 +14,7 @@ from raftstate.model.rows.catalog import (
 )
 from raftstate.model.rows.mesh_gateway import GATEWAYS_MAX, GatewayCluster, HostPort, MeshGateway, cluster_label
 from raftstate.model.values.clusters import cluster_of
+from raftstate.model.values.name_case import name_key
 from raftstate.state import catalog_queries, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
@@ -75,4 +76,4 @@ def services(store: Store) -> ReadResult:
         gateways = {row.service for row in _all_gateways(store) if row.kind != KIND_TERMINATING_GATEWAY}
         names |= store.services.by_destination.keys() - gateways
     watch = (LINKS, *exports.EXPORT_KEYS, exports.NAMES_KEY, (INSTANCE_LIST,))
-    return store.result(sorted({name.lower() for name in names}), *watch)
+    return store.result(sorted({name_key(name) for name in names}), *watch)

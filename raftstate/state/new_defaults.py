@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftstate.model.rows.new_defaults import CREATED_BY_0_7, DELETE_SERVICE_TOKENS, KEY, NEW_DEFAULTS, choices
 from raftstate.state import kv
 from raftstate.state.commands import KVCas, KVSet
-from raftstate.state.config_entries import StoredEntries
+from raftstate.state.config_entries import NEW_DEFAULTS_KEY, StoredEntries
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -13,7 +13,7 @@ from raftstate.state.store import Store
 
 def record_choices(step: Step) -> None:
     """Record the choices in a ``mesh`` entry that a command has written, so that they outlast the entry."""
-    if ("config", "mesh", "mesh") not in step.marks:
+    if NEW_DEFAULTS_KEY not in step.marks:
         return
     if chosen := choices(StoredEntries(step.store).lookup("mesh", "mesh")):
         names = sorted(name for name in {*in_effect(step.store).value, *chosen} if chosen.get(name, True))

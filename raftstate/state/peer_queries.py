@@ -16,6 +16,7 @@ from raftstate.model.rows.linked_trust import MeshTrust
 from raftstate.model.rows.mesh_gateway import MeshGateway
 from raftstate.model.rows.peering import ExportedService
 from raftstate.model.values.clusters import cluster_of
+from raftstate.model.values.name_case import name_key
 from raftstate.state import catalog_queries
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.config_entries import StoredEntries, datacenter_of
@@ -53,7 +54,7 @@ def _instances_query(query: Callable[[Store, str], ReadResult]) -> PeerQuery:
 def _health_service(store: Store, service: str) -> ReadResult:
     """The tagged address tells the peer that a service is in the mesh, even while it has no sidecar."""
     result = catalog_queries.health_service(store, service)
-    row = store.of(VirtualAddresses).rows.get(service.lower())
+    row = store.of(VirtualAddresses).rows.get(name_key(service))
     if row is None or not row.had_sidecars:
         return store.result(result.value, *result.watch, ADDRESSES)
     rows = [replace(item, service=with_tagged_address(store, item.service, service)) for item in result.value]
@@ -70,14 +71,14 @@ def _all_instances(store: Store, peer: str) -> ReadResult:
 def _exports(store: Store, peer: str) -> ReadResult:
     entries, catalog = StoredEntries(store), store.services
     services, rows = exported_to(store, peer), []
-    routed = {service.lower() for service in exported_to(store, peer, only_routed=True)}
-    exported, datacenter = {service.lower() for service in services}, datacenter_of(store) if routed else ""
+    routed = {name_key(service) for service in exported_to(store, peer, only_routed=True)}
+    exported, datacenter = {name_key(service) for service in services}, datacenter_of(store) if routed else ""
     for service in services:
         defaults = entries.lookup(SERVICE_DEFAULTS.name, service)
         protocol = service_protocol(entries.lookup, service)
         spellings = [name for name in catalog.spellings.of(service) if name in catalog.by_name]
         tags = sorted({tag for name in spellings for tag in catalog.tags.get(name, ())})
-        splits = exported_splits(service, entries.lookup, datacenter, exported) if service.lower() in routed else ()
+        splits = exported_splits(service, entries.lookup, datacenter, exported) if name_key(service) in routed else ()
         ports = ports_of(store, service).value
         rows.append(
             ExportedService(service, protocol, tuple(tags), bool(spellings), splits, port_protocols(defaults), ports)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftstate.model.rows.catalog import KIND_TYPICAL, ServiceInstance
 from raftstate.model.rows.port_table import PortTable
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import Row
 from raftstate.state.kubernetes.mesh_names import port_table
 from raftstate.state.kubernetes.selection import Selection
@@ -46,7 +47,7 @@ def update_ports(step: Step, service: str) -> PortTable | None:
     store = step.store
     if level_of(store) < PortTables.since_level:
         return None
-    key = service.lower()
+    key = name_key(service)
     tables = store.of(PortTables)
     old = tables.rows.get(key)
     declaring = in_order(store.services.declaring_ports.get(key, {}))
@@ -62,7 +63,7 @@ def update_ports(step: Step, service: str) -> PortTable | None:
 
 def forget_ports(step: Step, service: str) -> None:
     """Delete the table of a service that has left the mesh."""
-    key = service.lower()
+    key = name_key(service)
     step.remove(step.store.of(PortTables), key, PORT_TABLES, deleted=("ports", key))
 
 
@@ -71,7 +72,7 @@ def ports_of(store: Store, service: str) -> ReadResult:
     selection = Selection(store)
     if (named := selection.service_named(service)) is not None:
         return selection.result(port_table(named))
-    key = service.lower()
+    key = name_key(service)
     row = store.of(PortTables).rows.get(key)
     table = row.table if row is not None else PortTable()
     has_instances = any(_apps(store, service))

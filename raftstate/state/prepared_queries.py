@@ -7,6 +7,7 @@ from typing import Any
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.prepared_query import PreparedQuery
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.uuids import UUID
 from raftstate.state.commands import DeletePreparedQuery, UpsertPreparedQuery
 from raftstate.state.names import require_meta, require_name, require_text
@@ -45,12 +46,12 @@ class PreparedQueries(Table[str, PreparedQuery]):
     def reindex(self, key: str, old: PreparedQuery | None, new: PreparedQuery | None) -> None:
         super().reindex(key, old, new)
         if old is not None and old.rule_name is not None:
-            self.by_name.pop(old.name.lower(), None)
-            self.templates.pop(old.name.lower(), None)
+            self.by_name.pop(name_key(old.name), None)
+            self.templates.pop(name_key(old.name), None)
         if new is not None and new.rule_name is not None:
-            self.by_name[new.name.lower()] = new
+            self.by_name[name_key(new.name)] = new
             if new.template.type:
-                self.templates[new.name.lower()] = new
+                self.templates[name_key(new.name)] = new
 
 
 def upsert(step: Step, command: UpsertPreparedQuery) -> str:
@@ -92,7 +93,7 @@ def _check(store: Store, query: PreparedQuery) -> None:
             raise Refused(INVALID, f"Service.{what} is limited to {LIST_MAX} items of up to {TEXT_MAX} characters")
     if query.rule_name is None and not query.session:
         raise Refused(INVALID, "Must be bound to a session: set a Name, a Template or a Session")
-    same_name = queries.by_name.get(query.name.lower()) if query.rule_name is not None else None
+    same_name = queries.by_name.get(name_key(query.name)) if query.rule_name is not None else None
     if same_name is not None and same_name.id != query.id:
         raise Refused(
             CONFLICT,
@@ -100,7 +101,7 @@ def _check(store: Store, query: PreparedQuery) -> None:
             if query.name
             else "a query template with an empty name already exists",
         )
-    if UUID.fullmatch(query.name.lower()) and query.name.lower() in queries.rows:
+    if UUID.fullmatch(name_key(query.name)) and name_key(query.name) in queries.rows:
         raise Refused(CONFLICT, f"name {query.name!r} aliases an existing query ID")
     if query.session and query.session not in store.sessions.rows:
         raise Refused(UNKNOWN_SESSION, f"invalid session {query.session!r}: there is no such session")
@@ -137,7 +138,7 @@ def list_all(store: Store) -> ReadResult:
 
 def resolve(store: Store, name: str) -> ReadResult:
     """The query for an ID or name, or None. It matches by ID, then by name, then by the longest template prefix."""
-    queries, lower_name = store.of(PreparedQueries), name.lower()
+    queries, lower_name = store.of(PreparedQueries), name_key(name)
     query = queries.rows.get(lower_name)
     if query is None and lower_name:
         query = queries.by_name.get(lower_name)

@@ -10,6 +10,7 @@ from typing import Any
 
 from raftstate.model.rows.catalog import CRITICAL
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
+from raftstate.model.values.name_case import name_key
 from raftstate.state import lock_delays
 from raftstate.state.commands import SessionCreate, SessionDestroy, SessionRenew
 from raftstate.state.kv import release_key, remove_key
@@ -20,6 +21,7 @@ from raftstate.state.refusal import CHECK_FAILS, CONFLICT, INVALID, UNKNOWN_NODE
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, to_plain
 from raftstate.state.store import Store
+from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import in_order
 
 LOCK_DELAY_NS_MAX = 60_000_000_000
@@ -29,7 +31,8 @@ CHECKS_MAX = 128
 
 def create(step: Step, command: SessionCreate) -> str:
     """Create a session."""
-    session, store = command.session, step.store
+    store = step.store
+    session: Session = with_stored_nodes(store, command).session
     require_name(session.id, "session id")
     require_text(session.name, "session name")
     if session.id in store.sessions.rows:
@@ -123,4 +126,7 @@ def list_all(store: Store) -> ReadResult:
 
 def list_node(store: Store, node: str) -> ReadResult:
     """A node's sessions by id."""
-    return store.result(in_order(store.sessions.by_node.get(node, {})), ("node-sessions", node))
+    rows = store.sessions.by_node.get(store.nodes.spellings.find(node), {})
+    has_other_spellings = ("node", name_key(node)) in store.changes.spellings or node != name_key(node)
+    watch = [("node", node)] if has_other_spellings else []  # the name may come to mean another node
+    return store.result(in_order(rows), ("node-sessions", node), *watch)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftstate.entries.any_case import EntrySpellings
 from raftstate.entries.gateway_trust import TrustCompiler
 from raftstate.entries.key_material import sanitized
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
@@ -12,6 +13,7 @@ from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.model.rows.certificates import CAConfig, CARoot, ExternalCaState, Revocation
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import Row
 from raftstate.state.table import Group, Table, UndoLog, ValueTable
 
@@ -86,6 +88,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         """``terminating-gateway`` entries, indexed by the lower-case names of their services, including ``*``."""
+        self.spellings = EntrySpellings()
         self.listeners = ListenerCompiler()
         """Caches the parts of gateway plans. It is not replicated state: only queries use it."""
         self.trust = TrustCompiler()
@@ -99,6 +102,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
 
     def reindex(self, key: tuple[str, str], old: ConfigEntry | None, new: ConfigEntry | None) -> None:
         super().reindex(key, old, new)
+        self.spellings.record(key, exists=new is not None)
         self.sanitized.pop(key, None)
         if new is not None and (entry := sanitized(new.kind, new.entry)) != new.entry:
             self.sanitized[key] = entry
@@ -106,5 +110,5 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind
         if row.kind == TERMINATING_GATEWAY.name:
-            for name in {str(item.get("Name", "")).lower() for item in row.entry.get("Services") or ()}:
+            for name in {name_key(str(item.get("Name", ""))) for item in row.entry.get("Services") or ()}:
                 yield self.by_external, name

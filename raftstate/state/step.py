@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftstate.model.values.equality import is_identical
-from raftstate.state.changes import WatchKey
+from raftstate.state.changes import WatchKey, folded
 from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 from raftstate.state.table import Table
@@ -61,6 +61,8 @@ class Step:
         if not marks:
             return frozenset(self.touched)
         self.store.changes.record(marks)
+        if self.store.changes.spellings:
+            self.touched.update(map(folded, marks))
         return frozenset(self.touched.union(marks)) if self.touched else frozenset(marks)
 
     def stamp(self, row: R, old: R | None) -> R | None:

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from raftstate.state.acl_tables import Bootstraps, Policies, Roles, Tokens
 from raftstate.state.catalog_tables import Checks, Nodes, Services
-from raftstate.state.changes import Changes, Floors, WatchKey
+from raftstate.state.changes import Changes, Floors, WatchKey, folded
 from raftstate.state.global_changes import GlobalChanges
 from raftstate.state.intention_tables import Intentions
 from raftstate.state.kv_tables import Entries, LockDelays, Sessions, Tombstones, TreeTombstones
@@ -72,15 +72,19 @@ class Store:
 
     def result(self, value: Any, *watch: WatchKey) -> ReadResult:
         """Return a result whose index is the last change to the watch keys. Not for KV watch keys."""
+        watch = tuple(map(folded, watch))
         return ReadResult(self.index_of(watch), value, watch)
 
     def index_of(self, watch: Iterable[WatchKey]) -> int:
-        """Return the index of the last change to the watch keys, at least 1."""
+        """Return the index of the last change to these folded watch keys, at least 1."""
         index = 1
         rows = self.changes.rows
+        spellings = self.changes.spellings
         for key in watch:
             change_index = rows.get(key)
             change_index = self.floors.rows.get(key[0], 0) if change_index is None else abs(change_index)
+            if spellings and key in spellings:
+                change_index = max(change_index, *map(self.changed_at, spellings[key]))
             if change_index > index:
                 index = change_index
         return index

@@ -25,9 +25,10 @@ from raftstate.state.commands import (
     TxnService,
     describe_row,
 )
-from raftstate.state.levels import TXN_OPERATIONS_MAX_AT_LEVEL_0, level_of
+from raftstate.state.levels import AS_CONSUL_LEVEL, TXN_OPERATIONS_MAX_AT_LEVEL_0, level_of
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.step import Step, to_plain
+from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import undo
 from raftstate.state.txn_messages import text_at_level
 
@@ -48,7 +49,7 @@ def txn(step: Step, command: Txn) -> dict[str, Any]:
         raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {limit}): split it")
     results: Results = []
     errors: list[dict[str, Any]] = []
-    for number, op in enumerate(command.ops):
+    for number, op in enumerate(with_stored_nodes(step.store, command).ops):
         try:
             results.extend(_run(step, op))
         except Refused as refused:
@@ -150,8 +151,8 @@ def _run_node(step: Step, op: TxnNode) -> Results:
         name = step.store.nodes.name_by_id.get(op.node.id, "")
 
     return _run_row(
-        op, "Node", f'node "{name}"', lambda: rows.get(name),
-        lambda: catalog.put_node(step, op.node), lambda: catalog.remove_node(step, name),
+        step, op, "Node", f'node "{name}"', lambda: rows.get(name),
+        lambda: catalog.put_node(step, op.node, external=True), lambda: catalog.remove_node(step, name),
     )  # fmt: skip
 
 
@@ -159,7 +160,7 @@ def _run_service(step: Step, op: TxnService) -> Results:
     rows = step.store.services.rows
     key = (op.service.node, op.service.id or op.service.service)
     return _run_row(
-        op, "Service", describe_row(op), lambda: rows.get(key),
+        step, op, "Service", describe_row(op), lambda: rows.get(key),
         lambda: catalog.put_service(step, op.service), lambda: catalog.remove_service(step, rows[key]),
     )  # fmt: skip
 
@@ -167,13 +168,13 @@ def _run_service(step: Step, op: TxnService) -> Results:
 def _run_check(step: Step, op: TxnCheck) -> Results:
     rows, key = step.store.checks.rows, (op.check.node, op.check.check_id)
     return _run_row(
-        op, "Check", describe_row(op), lambda: rows.get(key),
+        step, op, "Check", describe_row(op), lambda: rows.get(key),
         lambda: catalog.put_check(step, op.check), lambda: catalog.remove_check(step, rows[key]),
     )  # fmt: skip
 
 
 def _run_row(
-    op: TxnNode | TxnService | TxnCheck, kind: str, what: str,
+    step: Step, op: TxnNode | TxnService | TxnCheck, kind: str, what: str,
     current: Callable[[], Any], put: Callable[[], None], remove: Callable[[], None],
 ) -> Results:  # fmt: skip
     row = current()
@@ -188,7 +189,8 @@ def _run_row(
                 raise ConditionFailed(f"failed to set {what}, index is stale")
             put()
         case "delete" | "delete-cas":
-            if op.verb == "delete-cas" and row is not None and row.modify_index != op.index:
+            is_stale = level_of(step.store) >= AS_CONSUL_LEVEL if row is None else row.modify_index != op.index
+            if op.verb == "delete-cas" and is_stale:
                 raise ConditionFailed(f"failed to delete {what}, index is stale")
             if row is not None:
                 remove()

@@ -36,6 +36,7 @@ from raftstate.model.rows.catalog import CRITICAL, KIND_TYPICAL, SERF_HEALTH, Se
 from raftstate.model.rows.ports import PORTS_MAX, port_name_problem
 from raftstate.model.values.address import is_ip
 from raftstate.model.values.clusters import qualified_name
+from raftstate.model.values.name_case import name_key
 from raftstate.state import levels
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey
@@ -111,14 +112,14 @@ def update_all(step: Step) -> None:
 
 def _update(step: Step, name: str) -> None:
     table = step.store.of(VirtualAddresses)
-    old = table.rows.get(name.lower())
+    old = table.rows.get(name_key(name))
     row = _describe(step.store, name, old)
     if old is not None and old.name != name:  # entries are case-sensitive, so the first spelling wins
         row = _describe(step.store, old.name, old) or row
     if row is None and old is not None and old.manual_addresses:
         row = MeshService(old.name, "", outside_mesh=True)  # keep what an operator has assigned
     if row is None:
-        step.remove(table, name.lower(), ADDRESSES)
+        step.remove(table, name_key(name), ADDRESSES)
         forget_ports(step, name)
         return
     if (ports := update_ports(step, name)) is not None:
@@ -180,7 +181,7 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
 
 def _served_port_names(store: Store, name: str) -> tuple[str, ...]:
     """Return `MeshService.ports` as servers of 0.5.0 derive it, which have no port tables."""
-    rows = store.services.declaring_ports.get(name.lower(), {}).values()
+    rows = store.services.declaring_ports.get(name_key(name), {}).values()
     lists = {row.proxy.local_service_ports or () for row in rows if row.proxy and destination_of(row) == name}
     return tuple(sorted({item.name for ports in lists for item in ports}))[:PORTS_MAX]
 
@@ -203,7 +204,7 @@ def set_manual(step: Step, command: SetManualAddresses) -> dict[str, Any]:
     if len(command.addresses) > MANUAL_ADDRESSES_MAX:
         raise Refused(INVALID, f"a service can have at most {MANUAL_ADDRESSES_MAX} manual virtual IPs")
     addresses = tuple(sorted(set(map(_manual_address, command.addresses))))
-    row = table.rows.get(command.service.lower())
+    row = table.rows.get(name_key(command.service))
     if row is None:
         return {"Found": False, "UnassignedFrom": []}
     owners = in_order(
@@ -237,7 +238,7 @@ def set_routes(step: Step, command: SetClusterIpRoutes) -> bool:
             raise Refused(INVALID, problem)
     own = [replace(route, address=_manual_address(route.address)) for route in command.routes]
     table = step.store.of(VirtualAddresses)
-    if (row := table.rows.get(command.service.lower())) is not None:
+    if (row := table.rows.get(name_key(command.service))) is not None:
         routes = [route for route in row.routes if route.cluster != command.cluster] + own
         step.put(table, replace(row, routes=tuple(sorted(routes, key=lambda route: route.cluster))), ADDRESSES)
     return row is not None
@@ -248,7 +249,7 @@ def with_tagged_address(store: Store, row: ServiceInstance, name: str = "") -> S
 
     With the service's ``name``, any other instance has it too.
     """
-    service = store.of(VirtualAddresses).rows.get((name or destination_of(row)).lower())
+    service = store.of(VirtualAddresses).rows.get(name_key(name or destination_of(row)))
     if service is None:
         return row
     address = {"Address": service.address, "Port": row.port}
@@ -313,11 +314,11 @@ def _imported(store: Store) -> Iterator[MeshService]:
     taken, keys = set(table.by_address if peers else ()), set(table.rows if peers else ())
     for peer in sorted(peers, key=lambda row: row.create_index):
         for name in (qualified_name(service, peer.cluster) for service in peer.exported_services):
-            if name.lower() not in keys:
-                candidates = candidate_addresses(f"{peer.link_id} {name.lower()}")
+            if name_key(name) not in keys:
+                candidates = candidate_addresses(f"{peer.link_id} {name_key(name)}")
                 address = next(item for item in candidates if item not in taken)
                 taken.add(address)
-                keys.add(name.lower())
+                keys.add(name_key(name))
                 yield MeshService(name, address, imported=True)
 
 
@@ -372,7 +373,7 @@ def _is_shadowed(store: Store, app: ServiceInstance, sidecar: ServiceInstance) -
         return False
     table, endpoint = store.of(VirtualAddresses).rows, _endpoint(store, app)
     others = (
-        table.get(row.service.lower())
+        table.get(name_key(row.service))
         for row in store.services.by_node[app.node].values()
         if row.kind == KIND_TYPICAL and row.port == app.port and _endpoint(store, row) == endpoint
     )

@@ -14,10 +14,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.backend.state_reads.views import Rows, apply_changes, difference, rows_of
+from raftstate.model.values.name_case import Spellings
 from raftstate.state import changes, kv_tables, requests
 from raftstate.state import commands as c
 from raftstate.state.catalog_queries import changed_rows
-from raftstate.state.catalog_tables import Spellings
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import run_query
 from raftstate.state.machine import Applied, StateMachine

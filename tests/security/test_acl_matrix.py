@@ -49,7 +49,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     ("GET /v1/agent/open-calls", "", ALL_R),
     ("GET /v1/agent/checks", "", NODE_R + WEB_R),
     ("GET /v1/catalog/nodes", "", NODE_R + RENTED_R),
-    ("GET /v1/catalog/services", "", WEB_R),
+    ("GET /v1/catalog/services", "", WEB_R + ' node "n1" { policy = "read" }'),
     ("GET /v1/catalog/service/{service}", "/v1/catalog/service/web", NODE_R + WEB_R),
     ("GET /v1/catalog/connect/{service}", "/v1/catalog/connect/nat", NODE_R + 'service "nat" { policy = "read" }'),
     ("GET /v1/catalog/node/{node}", "/v1/catalog/node/n1", ALL_R),

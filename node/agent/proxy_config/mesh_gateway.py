@@ -25,6 +25,7 @@ from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.mesh_gateway import GatewayCluster, MeshGateway, Route, instance_route, service_route
+from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import BadFilter
 
 DIALABLE_POLL_S = 10.0
@@ -74,9 +75,11 @@ class MeshGatewayBuilder(ConfigBuilder):
         subsets = self._resolvers.memo("subsets", lambda: _subsets_by_service(self._resolvers.rows.values()))
         revoked = self._revocations.memo("revoked instances", lambda: _revoked_instances(self._revocations))
         routes = dict(msgspec.convert(self._servers.row or {}, dict[str, Route]))
+        any_element = FILTER_ANY_ELEMENT.name in (self._new_defaults.row or ())
         for name, view in loaded.items():
             own = subsets.get(name, ())
-            routes |= view.memo(("gateway routes", own, revoked), partial(_routes_of, name, view, own, revoked))
+            build = partial(_routes_of, name, view, own, revoked, any_element)
+            routes |= view.memo(("gateway routes", own, revoked, any_element), build)
         return routes
 
     def _linked_clusters(self, allow_unknown: bool) -> tuple[GatewayCluster, ...] | None:
@@ -147,7 +150,7 @@ def _is_revoked(item: Endpoint, revoked: _Revoked) -> bool:
     return not revoked.isdisjoint((("", item.service, id), ("", "", id), (item.node, "", id)))
 
 
-def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked) -> dict[str, Route]:
+def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked, any_element: bool) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
     Service and subset routes exclude instances that are revoked or in maintenance, because the gateway picks the
@@ -158,11 +161,12 @@ def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked) ->
         proxy = endpoint.gateway or endpoint.service
         routes[instance_route(endpoint.node, proxy, endpoint.service_id)] = _route(proxy, [endpoint])
     for subset_filter, only_passing in (("", False), *subsets):
+        target = Target(
+            "", service, filter=subset_filter, only_passing=only_passing, any_element=any_element or msgspec.UNSET
+        )
         with suppress(BadFilter):  # the caller's agent reports it
             endpoints = [
-                item
-                for item in endpoints_in(view, Target("", service, filter=subset_filter, only_passing=only_passing))
-                if item.in_service and not _is_revoked(item, revoked)
+                item for item in endpoints_in(view, target) if item.in_service and not _is_revoked(item, revoked)
             ]
             healthy = [endpoint for endpoint in endpoints if endpoint.healthy]
             routes[service_route(service, subset_filter, only_passing=only_passing)] = _route(

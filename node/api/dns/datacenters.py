@@ -28,6 +28,7 @@ from node.config.agent_options import AgentOptions
 from node.errors import NodeError, NoPath, Refused
 from raftstate.model.proxy.transparent import TAGGED_ADDRESS, MeshService
 from raftstate.model.rows.catalog import CRITICAL, KIND_INGRESS_GATEWAY, InstanceHealth, Node
+from raftstate.model.values.name_case import name_key
 
 if TYPE_CHECKING:
     from node.multicluster.consul_fallback.client import ConsulFallback
@@ -151,7 +152,9 @@ class _FederatedDirectory:
     async def service_name(self, name: str) -> str | None:
         result = await self.read("catalog.services")
         key = self._datacenter, "services"
-        return self._shared.memo(key, result, lambda: {str(item).lower(): str(item) for item in result.raw}).get(name)
+        return self._shared.memo(key, result, lambda: {name_key(str(item)): str(item) for item in result.raw}).get(
+            name
+        )
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         result = await self.read("health.connect" if connect else "health.service", {"service": service})
@@ -172,14 +175,14 @@ class _FederatedDirectory:
 
         # A prepared query with its own token may return a service that the DNS token cannot see in the table.
         names = self._shared.memo((self._datacenter, "mesh"), result, by_key)
-        return names.get(service.lower()) or await self._mesh_name_in("link.instances", service)
+        return names.get(name_key(service)) or await self._mesh_name_in("link.instances", service)
 
     async def _mesh_name_in(self, query: str, service: str) -> str:
         for row in (await self.read(query, {"service": service})).decode(list[InstanceHealth]):
             item = row.service
             name = item.service if item.proxy is None else item.proxy.destination_service_name
             is_in_mesh = item.proxy is not None or item.connect_native or TAGGED_ADDRESS in item.tagged_addresses
-            if is_in_mesh and name.lower() == service.lower():
+            if is_in_mesh and name_key(name) == name_key(service):
                 return name
         return ""
 
@@ -216,7 +219,7 @@ class _FederatedDirectory:
     async def node(self, name: str) -> Node | None:
         result = await self.read("catalog.nodes")
         key = self._datacenter, "nodes"
-        nodes = self._shared.memo(key, result, lambda: {row.node.lower(): row for row in result.decode(list[Node])})
+        nodes = self._shared.memo(key, result, lambda: {name_key(row.node): row for row in result.decode(list[Node])})
         return self._shared.translated(nodes.get(name), self._datacenter)
 
 

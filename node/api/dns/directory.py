@@ -35,6 +35,7 @@ from raftstate.model.proxy.observations import DNS_TOKEN_DENIED, NO_DNS_TOKEN
 from raftstate.model.proxy.transparent import MeshService, named_virtual_address
 from raftstate.model.rows.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.rows.prepared_query import ServiceQuery
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.pod_identity import IDENTITY_PREFIX
 from raftstate.model.values.pods import SYNC_PREFIX
 
@@ -136,7 +137,9 @@ class ViewDirectory:
         view = await self._view("catalog.service_names")
         spelling: str | None = name
         if name not in view.rows:  # the index is built again after each change of the list
-            spelling = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
+            spelling = view.memo("by lower case", lambda: {name_key(str(key)): str(key) for key in view.rows}).get(
+                name
+            )
         if spelling is None and "_" in name and view.memo("has pods", lambda: _has_pods(view)):
             spelling = await self.mesh_name(name) or None  # the catalog does not list Kubernetes Services
         if spelling is not None and not (await self._authorizer()).allows("service", spelling, READ):
@@ -186,7 +189,7 @@ class ViewDirectory:
     async def mesh_name(self, service: str) -> str:
         """Return the registered spelling of a service that has or had sidecars; empty for any other."""
         view = await self._view("catalog.virtual_addresses")
-        row = view.by_key(MeshService).get(service.lower())
+        row = view.by_key(MeshService).get(name_key(service))
         return row.name if row is not None and row.had_sidecars else ""
 
     def _target(self, _: str, row: Any) -> Target | None:
@@ -300,7 +303,7 @@ def _unreadable(row: InstanceHealth, authorizer: Authorizer) -> tuple[str, str]:
 
 
 def _by_name(view: View) -> dict[str, Node]:
-    return {row.node.lower(): row for row in view.typed(Node)}
+    return {name_key(row.node): row for row in view.typed(Node)}
 
 
 def _by_address(view: View) -> dict[str, list[Node]]:

@@ -25,6 +25,7 @@ from node.api.envoy import rbac
 from node.api.envoy.grants import EVERYTHING
 from node.api.envoy.snapshot import Snapshot
 from raftstate.model.rows.intention import WILDCARD
+from raftstate.model.values.name_case import Spellings
 
 CHAINS_MAX = 256
 """Maximum number of callers with their own chain. Others share their service's chain, or the common one."""
@@ -63,7 +64,9 @@ class CallerAccess:
         """Instances named by intentions or revocations, by service."""
         self._decisions = rbac.decisions(snapshot)
         """Held so that :mod:`node.api.envoy.grants` keeps these grants cached."""
+        self._spellings = Spellings()
         for rank, decision in enumerate(self._decisions):
+            self._spellings.add(decision.source[0])
             self._rules[decision.source] = rank, decision.grant.parts
             self._named_instances.setdefault(decision.source[0], set()).add(decision.source[1])
         self._revoked = {(row.service, row.value) for row in snapshot.revocations if row.kind == "instance"}
@@ -81,6 +84,13 @@ class CallerAccess:
         """Return what an identity may do; ``*`` stands for services that no intention names."""
         if self._revoked and not self._revoked.isdisjoint(((service, ""), (service, instance), ("", instance))):
             return frozenset()
+        granted = self._granted(service, instance)
+        for spelling in () if service in self._spellings.of(service) else self._spellings.of(service):
+            if _is_reduced(other := self._granted(spelling, instance), granted):
+                granted = other if granted == EVERYTHING.parts else frozenset()
+        return granted
+
+    def _granted(self, service: str, instance: str) -> frozenset[str]:
         sources = ((service, instance), (service, ""), rbac.ANY_CALLER)
         return min((self._rules[source] for source in sources if source in self._rules), default=(0, frozenset()))[1]
 
@@ -99,7 +109,8 @@ class CallerAccess:
 
         unscoped = named("")
         if caller.service:
-            return [(caller.service, item) for item in unscoped | named(caller.service)]
+            spellings = (caller.service, *self._spellings.of(caller.service))
+            return [(caller.service, item) for item in unscoped.union(*map(named, spellings))]
         services = {WILDCARD}.union(*(item._named_instances for item in versions))
         services.update(service for item in versions for service, _ in item._revoked)
         return [(name, item) for name in services - {""} for item in unscoped | named(name)]

@@ -11,22 +11,26 @@ serial number. The listener stores the subject and serial number in filter state
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from node.api.envoy.grants import NOTHING, Grant, grant_of
+from node.api.envoy.applicable_intentions import intentions_for
+from node.api.envoy.grants import EVERYTHING, NOTHING, Grant, grant_of
 from node.api.envoy.permissions import headers_used
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
+from proxy.authz.other_spellings import source_of
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import ANY_SUFFIX
 from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.rows.jwt import JwtForwarding, JwtRequirement
 from raftstate.model.values.identity import SpiffeId
+from raftstate.model.values.name_case import name_key
 
 Source = tuple[str, str]
 """(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
@@ -68,7 +72,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     by_service: dict[str, list[Source]] = {}
     providers = {provider.name for provider in snapshot.jwt_providers}
     intentions = [_fail_closed(item, providers) for item in _applicable_intentions(snapshot)]
-    rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in intentions]
+    rules = [(source_of(item), _action(item), item.permissions, item.jwt) for item in intentions]
     if snapshot.default_allow:
         rules.append((ANY_CALLER, ALLOW, (), None))
     for source, action, permissions, jwt in rules:
@@ -105,18 +109,43 @@ def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
 
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
+
+    def concerns(source: Source) -> bool:
+        return not service or name_key(source[0]) in (name_key(service), WILDCARD)
+
+    decided = [item for item in decided if concerns(item.source)]
+    restricted = {item.source for item in decided if item.grant.parts != EVERYTHING.parts}
+    shared = _shared_by_spellings(decided, restricted)
     return {
         _label(item.source): {
             "permissions": item.grant.rules,
             "principals": [
                 _excluding(
-                    principal(item.source, snapshot),
-                    [principal(source, snapshot) for source in item.shadows if service in ("", source[0])],
+                    principal(item.source, snapshot, any_case=item.source in shared),
+                    [
+                        principal(source, snapshot, any_case=source in restricted)
+                        for source in filter(concerns, item.shadows)
+                    ],
                 )
             ],
         }
         for item in decided
-        if (not service or item.source[0] in (service, WILDCARD)) and item.grant.rules
+        if item.grant.rules
+    }
+
+
+def _shared_by_spellings(decided: list[Decision], restricted: set[Source]) -> set[Source]:
+    """Return the restricted sources whose grant also goes to the spellings that no intention names.
+
+    That requires that those would otherwise have full access, and that no second spelling has a decision.
+    """
+    if not decided or decided[-1].source != ANY_CALLER or ANY_CALLER in restricted:
+        return set()
+    spellings = Counter(map(name_key, {item.source[0] for item in decided}))
+    return {
+        (service, instance)
+        for service, instance in restricted
+        if spellings[name_key(service)] == 1 and not (instance and (service, "") in restricted)
     }
 
 
@@ -194,15 +223,18 @@ def is_endpoint_revoked(endpoint: Endpoint, snapshot: Snapshot) -> bool:
     return is_revoked(endpoint.service, endpoint.service_id, revocations)
 
 
-def principal(source: Source, snapshot: Snapshot) -> EnvoyConfig:
-    """Return the RBAC principal of a source."""
+def principal(source: Source, snapshot: Snapshot, *, any_case: bool = False) -> EnvoyConfig:
+    """Return the RBAC principal of a source; with ``any_case``, of every spelling of its service."""
     service, instance = source
     if source == ANY_CALLER:
         return ANY
-    service_principal = _uri_is(spiffe_uri(service, snapshot))
+    service_principal = _uri_is(spiffe_uri(service, snapshot), any_case=any_case)
     if not instance:
         return service_principal
-    return {"and_ids": {"ids": [service_principal, instance_is(service, instance)]}}
+    if not any_case:
+        return {"and_ids": {"ids": [service_principal, instance_is(service, instance)]}}
+    uid = _format_subject(x509.NameAttribute(NameOID.USER_ID, instance))
+    return {"and_ids": {"ids": [service_principal, _filter_state_is(SUBJECT_KEY, {"prefix": uid + ",CN="})]}}
 
 
 def spiffe_uri(service: str, snapshot: Snapshot) -> str:
@@ -226,15 +258,10 @@ def _format_subject(*parts: x509.NameAttribute[str]) -> str:
 
 def _applicable_intentions(snapshot: Snapshot) -> list[Intention]:
     sidecar = snapshot.self
-    applicable = [
-        intention
-        for intention in snapshot.intentions
-        if not intention.source_peer  # see `node.api.envoy.remote_callers`
-        if intention.destination_name == WILDCARD
-        or (not intention.destination_service and intention.destination_name == sidecar.service)
-        or (intention.destination_service == sidecar.service and intention.destination_name == sidecar.service_id)
-    ]
-    return sorted(applicable, key=lambda item: (-precedence(item), _source(item), _strictness(item)))
+    # For sources in peers, see `node.api.envoy.remote_callers`.
+    local = [intention for intention in snapshot.intentions if not intention.source_peer]
+    applicable = intentions_for(sidecar.service, sidecar.service_id, local, snapshot.default_allow)
+    return sorted(applicable, key=lambda item: (-precedence(item), source_of(item), _strictness(item)))
 
 
 def _strictness(item: Intention) -> int:
@@ -247,12 +274,6 @@ def _action(item: Intention) -> str:
     """Return allow or deny; an intention with neither action nor permissions denies."""
     allows = item.action == ALLOW or (item.action == ALLOW_JWT and item.jwt is not None)
     return ALLOW if allows or (item.permissions and item.action != DENY) else DENY
-
-
-def _source(item: Intention) -> Source:
-    if item.source_name == WILDCARD:
-        return ANY_CALLER
-    return (item.source_service, item.source_name) if item.source_service else (item.source_name, "")
 
 
 def _label(source: Source) -> str:
@@ -294,8 +315,9 @@ def instance_is(service: str, instance: str) -> EnvoyConfig:
     return _filter_state_is(SUBJECT_KEY, {"exact": subject(service, instance)})
 
 
-def _uri_is(uri: str) -> EnvoyConfig:
-    return {"authenticated": {"principal_name": {"exact": uri}}}
+def _uri_is(uri: str, *, any_case: bool = False) -> EnvoyConfig:
+    match: EnvoyConfig = {"exact": uri, "ignore_case": True} if any_case else {"exact": uri}
+    return {"authenticated": {"principal_name": match}}
 
 
 def _filter_state_is(key: str, match: EnvoyConfig) -> EnvoyConfig:

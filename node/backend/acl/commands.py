@@ -14,12 +14,16 @@ from node.backend.acl.permissions import BELOW, Permission, intention_permission
 from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import KINDS, BadEntry, check_entry
+from raftstate.entries.any_case import ANY_CASE_KINDS
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import AUDIT, MODE_KEY
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
+from raftstate.state.command_nodes import nodes_in, with_nodes
 
+Lookup = Callable[[Any, StoredRows], Awaitable[list[Permission]]]
 _KEY_WRITES = (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock)
 
 
@@ -56,6 +60,20 @@ def config_permission(kind: str, name: str, access: int) -> Permission | None:
             return Permission(resource, access)
 
 
+def _in_both_spellings(lookup: Lookup) -> Lookup:
+    """ACL rules match exact names. So a write that reaches a node by another spelling needs both permissions."""
+
+    async def in_both(command: Any, stored: StoredRows) -> list[Permission]:
+        permissions = await lookup(command, stored)
+        spellings = {name: await stored.spelling_of_node(name) for name in dict.fromkeys(nodes_in(command))}
+        if any(name != other for name, other in spellings.items()) and await stored.ignores_case():
+            permissions += await lookup(with_nodes(command, spellings), stored)
+        return permissions
+
+    return in_both
+
+
+@_in_both_spellings
 async def _catalog_register(command: c.CatalogRegister, stored: StoredRows) -> list[Permission]:
     node = command.node.node
     existing = await stored.node(node)
@@ -188,15 +206,28 @@ async def _destination(stored: StoredRows, name: str, service: str) -> Permissio
 async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: StoredRows) -> list[Permission]:
     permission = config_permission(command.kind, command.name, WRITE)
     permissions = [permission] if permission is not None else []
+    others = await _other_spellings(command.kind, command.name, stored)
+    permissions += [service_write(name) for name in others]
     if not isinstance(command, c.SetConfigEntry):
         return permissions
     if command.kind not in KINDS:
         return permissions  # the state machine rejects it
     if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions
         permissions.append(intention_permission("*" if KINDS[command.kind].only_name else command.name, WRITE))
+        permissions += [intention_permission(name, WRITE) for name in others]
     if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
         permissions += [Permission("service", READ, name) for name in _destinations(command)]
     return permissions
+
+
+async def _other_spellings(kind: str, name: str, stored: StoredRows) -> list[str]:
+    """Return the other names that an entry affects: of the entry that it replaces, and of registered services."""
+    if kind not in ANY_CASE_KINDS or not await stored.ignores_case():
+        return []
+    names = {row["ServiceName"] for row in await stored.query("catalog.service", {"service": name})}
+    if replaced := await stored.query("config.get", {"kind": kind, "name": name}):
+        names.add(replaced["Name"])
+    return sorted(other for other in names - {name} if name_key(other) == name_key(name))
 
 
 def _destinations(command: c.SetConfigEntry) -> list[str]:
@@ -211,6 +242,11 @@ def _destinations(command: c.SetConfigEntry) -> list[str]:
 def _enables_audit_mode(entry: Mapping[str, Any]) -> bool:
     """Whether an entry's metadata, in any spelling, enables audit mode."""
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
+
+
+@_in_both_spellings
+async def _create_session(command: c.SessionCreate, stored: StoredRows) -> list[Permission]:
+    return [Permission("session", WRITE, command.session.node)]
 
 
 async def _session(command: c.SessionDestroy | c.SessionRenew, stored: StoredRows) -> list[Permission]:
@@ -254,6 +290,7 @@ def list_permissions(op: c.TxnOp) -> list[Permission]:
     return [Permission("key", LIST, op.key)] if reads_tree(op) else []
 
 
+@_in_both_spellings
 async def txn_permissions(op: c.TxnOp, stored: StoredRows) -> list[Permission]:
     """Return the permissions for one operation of a transaction."""
     match op:
@@ -319,14 +356,13 @@ STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     ),
     c.SetEntryJwt: lambda command: (intention_permission(command.service, WRITE),),
     c.KVDeleteTree: lambda command: (Permission("key", WRITE, command.prefix, BELOW),),
-    c.SessionCreate: lambda command: (Permission("session", WRITE, command.session.node),),
     **dict.fromkeys(
         (c.SetCAConfig, c.Revoke, c.RevokeOnNode, c.Unrevoke), lambda command: (Permission("operator", WRITE),)
     ),
     **dict.fromkeys(_KEY_WRITES, lambda command: (Permission("key", WRITE, command.key),)),
 }
 """The commands whose permissions depend only on the command."""
-STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, StoredRows], Awaitable[list[Permission]]]] = {
+STATE_DEPENDENT_PERMISSIONS: dict[type, Lookup] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
     c.CatalogRegister: _catalog_register,
@@ -334,6 +370,7 @@ STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, StoredRows], Awaitable[li
     c.DeregisterCheck: _deregister_check,
     c.UpsertIntention: _upsert_intention,
     c.DeleteIntention: _delete_intention,
+    c.SessionCreate: _create_session,
     c.SessionDestroy: _session,
     c.SessionRenew: _session,
     c.Txn: _txn,

@@ -109,6 +109,10 @@ def _proxy_rule(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> R
     return Rule(_NODE_AND_SERVICE, visible_rows)
 
 
+def _gateway_backends(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    return lambda row: all(token.allows("service", row[side]["Name"], READ) for side in ("Gateway", "Service"))
+
+
 def _service_names(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
     return {name: tags for name, tags in value.items() if token.allows("service", name, READ)}
 
@@ -216,6 +220,7 @@ INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows)
 PROXY_INSTANCES = _proxy_rule(_flat_rows)
 HEALTH = Rule(_NODE_AND_SERVICE, _health)
 PROXY_HEALTH = _proxy_rule(_health)
+GATEWAY_BACKENDS = Rule(("service",), _gateway_backends)
 INTENTIONS = Rule((INTENTION,), _intentions)
 REFERENCE = Rule(("service",), value=_reference)
 REVOCATIONS = Rule((), _revocations)

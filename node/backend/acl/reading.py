@@ -19,6 +19,7 @@ from node.backend.fairness.pages import PagedRows, select
 from node.backend.fairness.scheduler import batches, pause
 from node.backend.interface import Contact, QueryResult, ReadMode, Reads
 from node.backend.protocol.declarations import spec_of
+from node.backend.selection.new_defaults import as_looked_up
 from node.errors import Refused
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.entries import BadEntry, compile_plan
@@ -166,7 +167,7 @@ class FilteredBackend:
     ) -> Plan:
         """Return a service's routing plan, compiled only from the entries that the token may read."""
         rows = (await self.query("config.list", {}, mode=mode)).value
-        entries = {(row.pop("Kind"), row.pop("Name")): row for row in map(dict, rows)}
+        entries = await as_looked_up(self, {(row.pop("Kind"), row.pop("Name")): row for row in map(dict, rows)})
         try:
             return compile_plan(
                 service, lambda kind, name: entries.get((kind, name)), datacenter, cluster=cluster, port=port

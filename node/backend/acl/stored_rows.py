@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node.errors import Unsupported
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 
 if TYPE_CHECKING:
     from raftstate.state.store import Store
@@ -19,7 +21,7 @@ RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 class StoredRows:
     """Finds rows with queries, which return a node's instances or checks as a whole.
 
-    A node's name must match exactly, except in `check`: reads ignore case, but writes do not.
+    A node's name must match exactly, except in `check` and `spelling_of_node`.
     """
 
     def __init__(self, run_query: RunQuery) -> None:
@@ -50,6 +52,18 @@ class StoredRows:
         rows = await self.query("session.info", {"id": id})
         return str(rows[0]["Node"]) if rows else None
 
+    async def spelling_of_node(self, node: str) -> str:
+        """See `Spellings.find`."""
+        found = await self.query("catalog.node", {"node": node})
+        return str(found["Node"]["Node"]) if found else node
+
+    async def ignores_case(self) -> bool:
+        """Whether a write may change what is stored under another spelling."""
+        try:
+            return NAMES_IGNORE_CASE.name in await self.query("config.new_defaults", {})
+        except Unsupported:  # up to 0.5.0
+            return False
+
     async def _with_instances(self, node: str) -> Any:
         found = await self.query("catalog.node", {"node": node})
         return found if found and found["Node"]["Node"] == node else None
@@ -75,8 +89,10 @@ class LocalRows(StoredRows):
 
     async def check(self, node: str, id: str) -> Check | None:
         store = self._store()
-        spelling = node if node in store.nodes.rows else store.nodes.spellings.of(node)[0]
-        return store.checks.rows.get((spelling, id))
+        return store.checks.rows.get((store.nodes.spellings.find(node), id))
+
+    async def spelling_of_node(self, node: str) -> str:
+        return self._store().nodes.spellings.find(node)
 
     async def node_of_session(self, id: str) -> str | None:
         session = self._store().sessions.rows.get(id)

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.backend.interface import ReadMode, Reads
+from node.backend.selection.new_defaults import as_looked_up
 from raftstate.entries.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.entries.gateway_status import Entries, services_behind
 from raftstate.entries.ingress import INGRESS, wildcard_ports
@@ -19,6 +20,7 @@ from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.model.rows.catalog import GATEWAYS, SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.rows.registration_limits import is_mesh_name
 from raftstate.model.values.listener_name import is_listener, listener_service
+from raftstate.model.values.name_case import name_key
 
 
 async def entries_of(backend: Reads, mode: ReadMode = "default") -> Entries:
@@ -33,7 +35,9 @@ async def entries_with_indexes(
     rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
     metadata_keys = ("Kind", "Name", "CreateIndex", "ModifyIndex")
     entries = {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
-    return entries, {(row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows}
+    return await as_looked_up(backend, entries), {
+        (row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows
+    }
 
 
 async def gateways_to(
@@ -43,7 +47,9 @@ async def gateways_to(
     found = {}
     for name in sorted({name for kind, name in entries if kind in kinds}):
         behind = services_behind(name, entries, await wildcard_destinations(backend, datacenter, name, entries))
-        if ports := {listener.port for destination, listener, _ in behind if destination == service}:
+        if ports := {
+            listener.port for destination, listener, _ in behind if name_key(destination) == name_key(service)
+        }:
             found[name] = sorted(ports)
     return found
 

@@ -222,7 +222,7 @@ def selector(target: Target) -> Callable[[InstanceHealth], bool]:
     """Return a predicate for a target's instances. Raises :class:`raftstate.model.values.filter.BadFilter`."""
     if not target.subset_filter:
         return lambda row: _may_serve(row, target)
-    predicate = compile_filter(target.subset_filter)
+    predicate = compile_filter(target.subset_filter, any_element=bool(target.any_element))
     return lambda row: _may_serve(row, target) and bool(predicate(msgspec.to_builtins(row)))
 
 

@@ -86,6 +86,7 @@ _BY_QUERY = {
     "catalog.service": _each(CatalogService, _catalog_service),
     "catalog.connect": _each(CatalogService, _catalog_service),
     "health.service": _each(InstanceHealth, translate_instance),
+    "health.ingress": _each(InstanceHealth, translate_instance),
     "health.connect": _each(InstanceHealth, translate_instance),
 }
 

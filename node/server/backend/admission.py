@@ -84,7 +84,7 @@ class _LimitCheck:
             if isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt)
         ]
         self.is_needed = bool(self._written or self._intentions)
-        self._entries = config_entries.all_entries(store) if self._written else {}
+        self._entries = config_entries.as_looked_up(store, config_entries.all_entries(store)) if self._written else {}
         self._datacenter = config_entries.datacenter_of(store) if self._written else ""
         has_ingress = any(change.kind == INGRESS for change, _ in self._written) or (
             self._written and store.config_entries.by_kind.get(INGRESS)

@@ -13,8 +13,9 @@ import msgspec
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, Problems, Schema
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
-from raftstate.model.rows.new_defaults import NEW_DEFAULTS
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NEW_DEFAULTS
 from raftstate.model.values.ecdh_curves import COMMON_DEFAULTS, CURVES, POST_QUANTUM, EcdhCurves
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire
@@ -135,6 +136,11 @@ class MeshEntry(Entry, frozen=True):
     unsupported_fields = {
         "ValidateClusters": ("it is specific to Envoy", ()),
     }
+
+    def needed_level(self) -> RequiredLevel:
+        """This default changes how commands are applied."""
+        name = NAMES_IGNORE_CASE.name
+        return RequiredLevel(8, name) if (self.new_defaults or {}).get(name) else NO_LEVEL
 
     def input_problems(self) -> Problems:
         for name in self.new_defaults or ():

@@ -242,6 +242,8 @@ class Target(Wire, frozen=True):
     """The named port that calls go to, instead of the default one."""
     port_protocols: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
     """The protocols that are set for the service's ports. Only its instances tell which port is the default."""
+    any_element: bool | msgspec.UnsetType = msgspec.UNSET
+    """The filter's meaning; see `raftstate.model.values.filter`."""
 
     @property
     def subset_filter(self) -> str:

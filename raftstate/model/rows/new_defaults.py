@@ -152,6 +152,23 @@ HISTORY_NEEDS_WRITE = NewDefault(
     since="0.9.0",
     effect="Values in the history need write permission on their object, instead of read permission.",
 )
+FILTER_ANY_ELEMENT = NewDefault(
+    "filter-any-element",
+    'a negated filter applies to a list as a whole, so Checks.Status != "passing" misses a failing instance that '
+    "also has a passing check",
+    "docs/reference/http-api.md#filters",
+    since="0.10.0",
+    effect="In filters, `!=`, `not in`, `not matches` and `is empty` hold if they hold for any element of a list, as "
+    "in Consul.",
+)
+NAMES_IGNORE_CASE = NewDefault(
+    "names-ignore-case",
+    "the entries of db do not apply to a service DB, and registering the node N2 beside n2 creates a second node",
+    "docs/reference/http-api.md#the-case-of-names",
+    since="0.10.0",
+    effect="A service's defaults, router, splitter and resolver apply to every spelling of its name, and catalog "
+    "writes find a node in any spelling. You can set it once the upgrade is finalized.",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -169,6 +186,8 @@ NEW_DEFAULTS = {
         HISTORY_VALUES,
         ACCESS_LOGS,
         HISTORY_NEEDS_WRITE,
+        FILTER_ANY_ELEMENT,
+        NAMES_IGNORE_CASE,
     )
 }
 CREATED_BY_0_7 = (

@@ -2,8 +2,12 @@
 
 :func:`compile_filter` returns a predicate over rows in Consul's JSON shape (built-in types). Selectors are dotted
 names, ``Meta["a.b"]`` or JSON pointers such as ``"/Meta/a.b"``. Rows omit optional fields, so a missing field is
-empty; it compares as its zero value if the caller supplies one. A selector that passes through a list
-matches any element. Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
+empty; it compares as its zero value if the caller supplies one.
+
+A selector that passes through a list matches any element. With ``any_element``, that holds for every operator, as in
+Consul. Without it, ``is empty`` and the negated operators must hold for all elements, as up to release 0.9.0.
+
+Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
 That still allows seconds, so a caller can pause after each token and comparison: see `compile_in_steps` and `Branch`.
 
 Source: Consul's "Filtering" page and hashicorp/go-bexpr's description of its language.
@@ -23,6 +27,21 @@ MAX_EXPRESSION = 4096
 MAX_PATTERNS = 512
 """More regular expressions than fit into a stored expression."""
 MAX_DEPTH = 64
+LIST_FIELDS = frozenset(
+    {
+        "Checks",
+        "Upstreams",
+        "Paths",
+        "Ports",
+        "ServicePorts",
+        "LocalServicePorts",
+        "Permissions",
+        "Header",
+        "Providers",
+        "VerifyClaims",
+    }
+)
+"""The fields of typed rows that are lists of objects. A row may omit an empty one."""
 
 Predicate = Callable[[Any], bool]
 
@@ -94,12 +113,14 @@ class Branch:
 
 
 @lru_cache(maxsize=256)
-def compile_filter(expression: str, is_undefined: Callable[[Comparison], bool] | None = None) -> Predicate:
+def compile_filter(
+    expression: str, is_undefined: Callable[[Comparison], bool] | None = None, *, any_element: bool = False
+) -> Predicate:
     """Return the predicate of an expression. Raises :class:`BadFilter`.
 
     A comparison that ``is_undefined`` fails closed: like SQL's NULL, neither it nor its negation is true.
     """
-    *_, first = compile_in_steps(expression, is_undefined=is_undefined)
+    *_, first = compile_in_steps(expression, is_undefined=is_undefined, any_element=any_element)
 
     def matches(row: Any) -> bool:
         outcome = first
@@ -108,6 +129,11 @@ def compile_filter(expression: str, is_undefined: Callable[[Comparison], bool] |
         return bool(outcome)
 
     return matches
+
+
+def may_select_in_list(expression: str) -> bool:
+    """Whether ``any_element`` may matter for an expression over typed rows."""
+    return any(field in expression for field in LIST_FIELDS)
 
 
 def comparisons(expression: str) -> list[Comparison]:
@@ -149,6 +175,8 @@ def compile_in_steps(
     zero_of: Callable[[Comparison], Any] = lambda _: None,
     is_undefined: Callable[[Comparison], bool] | None = None,
     length_max: int = MAX_EXPRESSION,
+    *,
+    any_element: bool = False,
 ) -> Generator[Branch | bool | None, None, None]:
     """Yield None after each short step, and finally the compiled expression. Raises :class:`BadFilter`.
 
@@ -172,10 +200,12 @@ def compile_in_steps(
             return (yield from build(tree.children[0], if_false, if_true, depth + 1, is_negated=not is_negated))
         yield None
         (comparison,) = _comparisons(tree)
-        test = _test(comparison, zero_of(comparison))
+        test = _test(
+            comparison, zero_of(comparison), wanted=not tree.data.startswith("not_"), any_element=any_element
+        )
         if is_undefined is not None and is_undefined(comparison):
             return if_true if is_negated else if_false
-        return Branch(test, if_false, if_true) if tree.data.startswith("not_") else Branch(test, if_true, if_false)
+        return Branch(test, if_true, if_false)
 
     tree = yield from _parse(expression, length_max)
     first = yield from build(tree, if_true=True, if_false=False, depth=0, is_negated=False)
@@ -210,21 +240,29 @@ def _parse(expression: str, length_max: int) -> Generator[None, None, Any]:
         raise BadFilter(f"filter expression is malformed: {expression[:200]!r}") from error
 
 
-def _test(comparison: Comparison, zero: Any) -> Predicate:
-    path, kind, text = comparison
+def _test(comparison: Comparison, zero: Any, *, wanted: bool, any_element: bool) -> Predicate:
+    """Return the test of a row. ``wanted`` is False for a negated operator."""
+    path = comparison.path
+    holds = _test_of_value(comparison, zero)
+    if any_element:
+        return lambda row: wanted in map(holds, _each_value(row, path))
+    combine = all if comparison.operator == "empty" else any
+    return lambda row: combine(map(holds, _select(row, path))) == wanted
+
+
+def _test_of_value(comparison: Comparison, zero: Any) -> Predicate:
+    _, kind, text = comparison
     if kind == "empty":
-        return lambda row: all(_is_empty(value) for value in _select(row, path))
+        return _is_empty
     if kind == "equal":
-        return lambda row: any(_equals(zero if value is None else value, text) for value in _select(row, path))
+        return lambda value: _equals(zero if value is None else value, text)
     if kind == "matches":
         try:
             pattern = compile_regex(text)
         except ValueError as error:
             raise BadFilter(f"filter has an invalid regular expression {text[:80]!r}: {error}") from error
-        return lambda row: any(
-            isinstance(value, str) and pattern.search(value) is not None for value in _select(row, path)
-        )
-    return lambda row: any(_contains(value, text) for value in _select(row, path))
+        return lambda value: isinstance(value, str) and pattern.search(value) is not None
+    return lambda value: _contains(value, text)
 
 
 def _selector_and_value(kind: str, operands: list[Any]) -> tuple[Any, Any]:
@@ -284,6 +322,20 @@ def _select(row: Any, path: tuple[str, ...]) -> list[Any]:
                     children.extend(item[part] for item in value if isinstance(item, dict) and part in item)
         values = children
     return values or [None]
+
+
+def _each_value(value: Any, path: tuple[str, ...]) -> list[Any]:
+    """Like `_select`, but with one value for each element of a list, and so with none for an empty list."""
+    for depth, part in enumerate(path):
+        if not isinstance(value, list | tuple):
+            value = value.get(part) if isinstance(value, dict) else None
+            if value is None and part in LIST_FIELDS and depth + 1 < len(path):
+                value = ()
+        elif part.isdigit() and part.isascii():
+            value = value[int(part)] if int(part) < len(value) else None
+        else:
+            return [found for item in value for found in _each_value(item, path[depth:])]
+    return [value]
 
 
 def _is_empty(value: Any) -> bool:

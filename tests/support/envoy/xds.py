@@ -74,7 +74,8 @@ def _is(rule: dict[str, Any], source: Identity) -> bool:
         return not _is(value, source)
     if kind == "authenticated":
         uri = f"spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{source.service}"
-        return bool(value["principal_name"]["exact"] == uri)
+        name = value["principal_name"]
+        return bool(name["exact"].lower() == uri.lower() if name.get("ignore_case") else name["exact"] == uri)
     assert kind == "filter_state", kind
     shown = {rbac.SUBJECT_KEY: rbac.subject(source.service, source.instance), rbac.SERIAL_KEY: source.serial}
     return _text(value["string_match"], shown[value["key"]])

@@ -43,7 +43,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
         if not (service_id == SERVER_SERVICE and ctx.agent.options.is_server)
     ]
     hidden = filtered_by_acls(len(ctx.local.services) < len(ctx.agent.local.services))
-    return json_response({row.id: row for row in await filtered(rows, options, AgentServiceRow)}, headers=hidden)
+    return json_response({row.id: row for row in await filtered(ctx, rows, options, AgentServiceRow)}, headers=hidden)
 
 
 def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:

@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from node.api.http.endpoints.central_config import central_config
+from node.api.http.endpoints.central_config import central_config, merged_tables
 from node.api.http.endpoints.registrations import Deregistration, Registration, check_datacenter, registration
 from node.api.http.reads.instances import CatalogInstances
 from node.api.http.reads.reading import (
@@ -23,7 +23,7 @@ from node.api.http.requests.context import COMMAND, FILTER, OPEN, Context, Route
 from node.api.http.requests.errors import BadRequest
 from node.api.http.requests.options import instance_params, read_options, subject_params
 from node.api.http.responses.catalog import CatalogServiceRow, NodeRow, NodeServiceList, NodeServices, ServiceRow
-from node.api.http.responses.respond import json_response
+from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.api.http.responses.shapes import catalog_service_shape, node_shape, service_shape
 from node.api.http.writes.writing import body_as, write
 from node.backend.selection.locality import Location, location_of, location_of_node
@@ -59,25 +59,28 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/catalog/services", response=dict[str, list[str]])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All service names with their tags. With ``?filter=``, only matching instances are included."""
+    """The names and tags of the instances that the token may read, and that match ``?filter=``."""
     options = read_options(request.query, request.headers)
-    matches = await filter_of(options, CatalogServiceRow)
+    matches = await filter_of(ctx, options, CatalogServiceRow)
     params = {"node_meta": dict(options.node_meta)} if options.node_meta and matches is None else {}
     result = await read(ctx, request, "catalog.services", params, rows=False)
     names = result.raw
-    if matches is None:
+    hides_nodes = ctx.reader is not None and not ctx.reader.can_read_all("node") and not request.query.get("peer")
+    if matches is None and not hides_nodes:
         return query_response(result, names)
     tags_by_service: dict[str, set[str]] = {}
-    async for row in CatalogInstances(ctx, names):
-        if has_meta(row.node.meta, options) and await matches(
-            catalog_service_shape(to_catalog_service(row.node, row.service))
-        ):
+    instances = CatalogInstances(ctx, names)
+    async for row in instances:
+        if not has_meta(row.node.meta, options):
+            continue
+        if matches is None or await matches(catalog_service_shape(to_catalog_service(row.node, row.service))):
             tags_by_service.setdefault(row.service.service, set()).update(row.service.tags)
+    result.headers |= filtered_by_acls(instances.filtered)
     return query_response(result, {name: sorted(tags) for name, tags in sorted(tags_by_service.items())})
 
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.StreamResponse:
-    result = await read(ctx, request, query, params)
+    result = await read(ctx, request, query, params, depends_on=merged_tables(request))
     origin = await near_location(ctx, result.options)
     central = await central_config(ctx, request)
 
@@ -117,20 +120,23 @@ async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     catalog_node = result.optional(CatalogNode)
     if catalog_node is None:
         return query_response(result, None)
-    rows = await filtered([service_shape(row) for row in catalog_node.services.values()], result.options, ServiceRow)
+    rows = await filtered(
+        ctx, [service_shape(row) for row in catalog_node.services.values()], result.options, ServiceRow
+    )
     return query_response(result, {"Node": node_shape(catalog_node.node), "Services": {row.id: row for row in rows}})
 
 
 @routes.add("GET", "/v1/catalog/node-services/{node:.*}", response=NodeServiceList)
 async def node_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and the list of its services."""
-    result = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
+    params = subject_params(request, "node")
+    result = await read(ctx, request, "catalog.node", params, rows=False, depends_on=merged_tables(request))
     catalog_node = result.optional(CatalogNode)
     if catalog_node is None:
         return query_response(result, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
     instances = [row if central is None else central(row) for row in catalog_node.services.values()]
-    rows = await filtered([service_shape(row) for row in instances], result.options, ServiceRow)
+    rows = await filtered(ctx, [service_shape(row) for row in instances], result.options, ServiceRow)
     return query_response(result, {"Node": node_shape(catalog_node.node), "Services": rows})
 
 

@@ -1,7 +1,4 @@
-"""``?merge-central-config``: services as their sidecars see them, with defaults from configuration entries.
-
-A blocking query wakes when the instances change, but not when the entries change.
-"""
+"""``?merge-central-config``: services as their sidecars see them, with defaults from configuration entries."""
 
 from __future__ import annotations
 
@@ -19,6 +16,11 @@ from raftstate.model.rows.catalog import CatalogService, InstanceHealth, Service
 
 Entry = Mapping[str, Any]
 Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
+
+
+def merged_tables(request: web.Request) -> tuple[str, ...]:
+    """Return the tables that `central_config` reads, for a query's ``depends_on``."""
+    return ("defaults",) if "merge-central-config" in request.query else ()
 
 
 async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], Any] | None:

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.endpoints.chain import chain_response
-from node.api.http.endpoints.gateways import with_status
+from node.api.http.endpoints.gateways import status_tables, with_status
 from node.api.http.reads.reading import filtered, query_response, read
 from node.api.http.requests.context import COMMAND, FILTER, Context, Routes, by_path, requires_read
 from node.api.http.requests.errors import BadRequest, HttpError
@@ -87,7 +87,9 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A configuration entry."""
     kind = _validated_kind(request)
     name = await _name(ctx, request)
-    result = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
+    result = await read(
+        ctx, request, "config.get", {"kind": kind, "name": name}, rows=False, depends_on=status_tables(kind)
+    )
     if result.raw is None:
         raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', result.headers)
     return query_response(result, (await with_status(ctx, [_entry_response(request, result.value)]))[0])
@@ -111,13 +113,14 @@ def _entry_response(request: web.Request, entry: dict[str, Any]) -> dict[str, An
 async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All entries of a kind, or of all kinds if the kind is empty."""
     kind = _validated_kind(request) if request.match_info["kind"] else ""
-    result = await read(ctx, request, "config.list", {"kind": kind}, rows=False)
+    tables = status_tables(kind) if kind else ("intentions", "certificates")
+    result = await read(ctx, request, "config.list", {"kind": kind}, rows=False, depends_on=tables)
     entries: list[dict[str, Any]] = result.value
     if not kind:
         entries += (await ctx.backend.query("config.list", {"kind": INTENTIONS})).value
         entries.sort(key=lambda entry: (entry["Kind"], entry["Name"]))
     rendered = await with_status(ctx, [_entry_response(request, entry) for entry in entries])
-    return query_response(result, await filtered(rendered, result.options, dict[str, Any]))
+    return query_response(result, await filtered(ctx, rendered, result.options, dict[str, Any]))
 
 
 @routes.add("DELETE", "/v1/config/{kind}/{name:.+}", response=bool | Empty)

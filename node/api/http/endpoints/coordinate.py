@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -28,6 +27,7 @@ from node.backend.acl.permissions import node_write
 from node.multicluster.federation import api as federation
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.kv import KVEntry
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
@@ -50,12 +50,12 @@ async def _stored(ctx: Context) -> dict[str, Coordinate]:
     return {row.key.removeprefix(PREFIX): msgspec.json.decode(row.value or b"{}", type=Coordinate) for row in rows}
 
 
-async def _wait_for_change(ctx: Context, request: web.Request, name: str, params: dict[str, Any]) -> dict[str, str]:
-    """Run a blocking query on both a catalog query and the stored coordinates; return the response headers."""
+async def _wait_for_change(ctx: Context, request: web.Request) -> dict[str, str]:
+    """Run a blocking query on both the agents and the stored coordinates; return the response headers."""
     options = read_options(request.query, request.headers)
     mode = options.mode
     deadline = deadline_of(options)
-    queries = ((ctx.backend, name, params), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
+    queries = ((ctx.backend, "health.agents", {}), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
     if options.min_index:
         waits = [
             asyncio.ensure_future(
@@ -102,7 +102,7 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/coordinate/nodes", response=list[NodeCoord])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes' coordinates."""
-    headers = await _wait_for_change(ctx, request, "catalog.nodes", {})
+    headers = await _wait_for_change(ctx, request)
     return json_response(await _entries(ctx), headers=headers)
 
 
@@ -110,8 +110,8 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One node's coordinates."""
     name = path_part(request, "node", "node name")
-    headers = await _wait_for_change(ctx, request, "catalog.node", {"node": name})
-    entries = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
+    headers = await _wait_for_change(ctx, request)
+    entries = [entry for entry in await _entries(ctx) if name_key(entry["Node"]) == name_key(name)]
     if not entries:
         raise HttpError(404, "", headers)
     return json_response(entries, headers=headers)

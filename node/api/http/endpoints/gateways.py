@@ -4,24 +4,21 @@ from __future__ import annotations
 
 from typing import Any, NotRequired, TypedDict
 
-import msgspec
 from aiohttp import web
 
-from node.api.http.endpoints.central_config import central_config
-from node.api.http.reads.reading import query_response, read, rows_response
+from node.api.http.endpoints.central_config import merged_tables
+from node.api.http.endpoints.health import instances_response
+from node.api.http.reads.reading import ReadResult, query_response, read
 from node.api.http.requests.context import FILTER, Context, Routes, requires_read
 from node.api.http.responses.catalog import HealthRow
-from node.api.http.responses.shapes import health_shape
 from node.backend.selection.gateways import certificate_statuses_of, entries_of, gateways_to, wildcard_destinations
-from node.errors import NodeError
+from node.errors import NodeError, Unsupported
 from raftstate.entries.certificate_status import status_field
-from raftstate.entries.gateway_status import KINDS_WITH_STATUS, services_behind, status
-from raftstate.entries.ingress import INGRESS
+from raftstate.entries.gateway_status import KINDS_WITH_STATUS, external_rows, ingress_rows, status
 from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.model.proxy.external import GatewayLink
-from raftstate.model.rows.catalog import InstanceHealth
 
 routes = Routes("gateways", read=FILTER)
 
@@ -43,12 +40,19 @@ class GatewayService(TypedDict):
     Protocol: NotRequired[str]
     Hosts: NotRequired[list[str]]
     CAFile: NotRequired[str]
-    """This and the remaining fields apply to external services, and appear only if set."""
+    """This and the next four fields apply to external services, and appear only if set."""
     CertFile: NotRequired[str]
     KeyFile: NotRequired[str]
     SNI: NotRequired[str]
     DisableAutoHostRewrite: NotRequired[bool]
     FromWildcard: NotRequired[bool]
+
+
+def status_tables(kind: str) -> tuple[str, ...]:
+    """Return the tables that `with_status` reads for a kind, for a query's ``depends_on``."""
+    if kind == ACME_CERTIFICATE.name:
+        return "entries", "certificates"
+    return ("entries",) if kind in KINDS_WITH_STATUS else ()
 
 
 async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -101,47 +105,45 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
 async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services that a gateway routes to."""
     name = request.match_info["gateway"]
-    result = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
-    entries = await entries_of(ctx.unfiltered)
-    if (TERMINATING_GATEWAY.name, name) in entries:
-        return query_response(result, await _external_services(ctx, name) or None)
-    routed_to = await wildcard_destinations(ctx.unfiltered, ctx.datacenter, name, entries)
-    kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
-    rows = [
-        {
-            "Gateway": {"Name": name},
-            "Service": {"Name": service},
-            "GatewayKind": kind,
-            "Port": listener.port,
-            "Protocol": listener.protocol,
-        }
-        | ({"Hosts": named} if (named := [host for host in hosts if kind == INGRESS or host != "*"]) else {})
-        for service, listener, hosts in services_behind(name, entries, routed_to)
-        if ctx.may_read("service", service)
-    ]
-    return query_response(result, rows or None)  # as in Consul
-
-
-async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]:
-    links = (await ctx.unfiltered.query("gateway.services", {"gateway": gateway})).decode(list[GatewayLink])
-    common = {"Gateway": {"Name": gateway}, "GatewayKind": TERMINATING_GATEWAY.name}
-    return [
-        {**common, **msgspec.to_builtins(link), "Service": {"Name": link.service}}
-        for link in links
-        if ctx.may_read("service", link.service)
-    ]
+    try:
+        result = await read(ctx, request, "gateway.backends", {"gateway": name}, rows=False)
+    except Unsupported:
+        result = await _backends_from_older_servers(ctx, request, name)
+    return query_response(result, list(result.raw) or None)  # as in Consul
 
 
 @routes.add("GET", "/v1/health/ingress/{service:.*}", response=list[HealthRow])
 async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The gateways that route to a service, with their health."""
-    service = request.match_info["service"]
-    is_visible = ctx.may_read("service", service) and not request.query.get("peer")  # peers export no gateways
-    entries = await entries_of(ctx.unfiltered) if is_visible else {}
+    params = {"service": request.match_info["service"]}
+    if request.query.get("peer"):  # peers export no gateways
+        return query_response(await read(ctx, request, "health.connect", params), [])
+    try:
+        result = await read(ctx, request, "health.ingress", params, depends_on=merged_tables(request))
+    except Unsupported:
+        result = await _ingress_from_older_servers(ctx, request, params["service"])
+    return await instances_response(ctx, request, result)
+
+
+async def _backends_from_older_servers(ctx: Context, request: web.Request, gateway: str) -> ReadResult:
+    """For servers up to 0.9.0. The index covers only the entries."""
+    result = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
+    entries = await entries_of(ctx.unfiltered)
+    if (TERMINATING_GATEWAY.name, gateway) in entries:
+        links = await ctx.unfiltered.query("gateway.services", {"gateway": gateway})
+        rows = external_rows(gateway, links.decode(list[GatewayLink]))
+    else:
+        routed_to = await wildcard_destinations(ctx.unfiltered, ctx.datacenter, gateway, entries)
+        rows = ingress_rows(gateway, entries, routed_to)
+    result.raw = [row for row in rows if ctx.may_read("service", row["Service"]["Name"])]
+    return result
+
+
+async def _ingress_from_older_servers(ctx: Context, request: web.Request, service: str) -> ReadResult:
+    """For servers up to 0.9.0. The index covers only the service's proxies."""
     result = await read(ctx, request, "health.connect", {"service": service})
-    gateway_names = await gateways_to(ctx.unfiltered, ctx.datacenter, service, entries)
-    results = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
-    result.raw = [row for item in results for row in item.decode(list[InstanceHealth])]
-    result.query = None  # its result omits the gateways
-    central = await central_config(ctx, request)
-    return await rows_response(ctx, request, result, InstanceHealth, health_shape, HealthRow, transform=central)
+    entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
+    gateways = await gateways_to(ctx.unfiltered, ctx.datacenter, service, entries)
+    result.raw = (await ctx.backend.query("health.services", {"services": list(gateways)})).raw
+    result.query = None
+    return result

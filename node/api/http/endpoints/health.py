@@ -7,8 +7,9 @@ from typing import Any
 
 from aiohttp import web
 
-from node.api.http.endpoints.central_config import central_config
+from node.api.http.endpoints.central_config import central_config, merged_tables
 from node.api.http.reads.reading import (
+    ReadResult,
     has_meta,
     near_location,
     nearest,
@@ -33,8 +34,14 @@ def _passing(request: web.Request) -> bool:
 
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.StreamResponse:
+    _passing(request)  # an invalid value must not wait
+    result = await read(ctx, request, query, params, depends_on=merged_tables(request))
+    return await instances_response(ctx, request, result)
+
+
+async def instances_response(ctx: Context, request: web.Request, result: ReadResult) -> web.StreamResponse:
+    """Return instances with their health, selected and sorted as the request specifies."""
     passing = _passing(request)
-    result = await read(ctx, request, query, params)
     origin = await near_location(ctx, result.options)
     central = await central_config(ctx, request)
 

@@ -277,15 +277,19 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(500, "required query parameter 'name' not set")
     matches: dict[str, Any] = {}
     result: ReadResult | None = None
+    tables = ["intentions"] if len(names) > 1 else []
     for reference in dict.fromkeys(names):
         await pause()
         name = name_of(await identity_of(ctx, reference), "name")
         require_permissions(request, intention_permission(name, READ))
         service, instance = await resolve_reference(ctx, name)
-        result = await read(
-            ctx, request, "intentions.match", {"by": by, "name": service, "instance": instance or WILDCARD}
-        )
-        rows = result.rows(Intention)
+        params = {"by": by, "name": service, "instance": instance or WILDCARD}
+        if result is None:
+            result = await read(ctx, request, "intentions.match", params, depends_on=tables)
+            rows = result.rows(Intention)
+        else:
+            mode = "stale" if result.options.cached else result.options.mode
+            rows = list((await ctx.backend.query("intentions.match", params, mode=mode)).decode(list[Intention]))
         if by == "destination":
             rows += await peer_intentions(ctx, service, instance or WILDCARD, unexported=True)
             rows.sort(key=lambda row: -row.precedence)
@@ -321,9 +325,9 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
         else Identity(*await resolve_reference(ctx, source))
     )
     service, instance = await resolve_reference(ctx, destination)
-    result = await read(
-        ctx, request, "intentions.match", {"by": "destination", "name": service, "instance": instance or WILDCARD}
-    )
+    params = {"by": "destination", "name": service, "instance": instance or WILDCARD}
+    tables = ["instances", "entries", "peerings"] if peer else ["instances"]
+    result = await read(ctx, request, "intentions.match", params, depends_on=tables)
     intentions = await peer_intentions(ctx, service, instance or WILDCARD) if peer else result.decode(list[Intention])
     if not port and any(row.ports for row in intentions):
         rows = (await ctx.backend.query("catalog.service", {"service": service})).decode(list[CatalogService])

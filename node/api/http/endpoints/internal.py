@@ -115,13 +115,14 @@ async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list
 @routes.add("GET", "/v1/internal/ui/services", response=list[ServiceSummary])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All services, with the health of their instances."""
-    result = await read(ctx, request, "catalog.services", {}, rows=False)
+    result = await read(ctx, request, "catalog.services", {}, rows=False, depends_on=["health"])
     by_service, hidden = await _summaries(ctx, result.raw)
     result.headers |= filtered_by_acls(hidden)
     unreachable = _unreachable(row for rows in by_service.values() for row in rows)
     summaries = []
     for name, rows in by_service.items():
-        summaries.append(_summary(name, rows, unreachable))
+        if rows:  # the token may read none of its nodes
+            summaries.append(_summary(name, rows, unreachable))
         await pause()
     return await list_response(summaries, list, result.headers)
 
@@ -139,7 +140,7 @@ async def locks(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's downstreams and upstreams, derived from proxy registrations and intentions."""
     name = path_part(request, "service", "service name")
-    result = await read(ctx, request, "health.connect", {"service": name})
+    result = await read(ctx, request, "health.connect", {"service": name}, depends_on=["health", "intentions"])
     proxies = result.decode(list[InstanceHealth])
     intentions = (await ctx.backend.query("intentions.list", {}, mode="stale")).decode(list[Intention])
     policy = compile_policy(intentions, ctx.default_allow, port=ANY_PORT)
@@ -160,6 +161,8 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     hidden = hidden or services.filtered
     for other, rows in by_service.items():
         await pause()
+        if not rows and other not in upstream_names:
+            continue  # the token may read none of its nodes
         if other == name or (rows and rows[0].service.kind == KIND_CONNECT_PROXY):
             continue
         outbound = policy.decide(Identity(service=name), other, "")

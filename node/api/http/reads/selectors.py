@@ -24,7 +24,7 @@ EXPRESSION_CHARS_MAX = 64 * 1024
 """Generated filters, such as Dapr's, have a comparison for each service."""
 FILTERS_MAX = 256
 CACHED_CHARS_MAX = 1024 * 1024
-_FILTERS: dict[tuple[str, Any], RowFilter] = {}
+_FILTERS: dict[tuple[str, Any, bool], RowFilter] = {}
 """The most recently compiled filters."""
 _field_types = cache(get_type_hints)
 
@@ -35,15 +35,16 @@ _UNFILTERED = frozenset({"Definition"})
 """Fields that Consul's filters do not support either, because their content varies from row to row."""
 
 
-async def row_filter(expression: str, row: Any) -> RowFilter:
+async def row_filter(expression: str, row: Any, *, any_element: bool = False) -> RowFilter:
     """Return the predicate of an expression. ``row``: the rows' type, a TypedDict or a Struct.
 
     Raises BadFilter unless each comparison fits the type.
     """
-    if known := _FILTERS.get((expression, row)):
+    if known := _FILTERS.get((expression, row, any_element)):
         return known
     first = None
-    for step in compile_in_steps(expression, partial(_validate, row=row), length_max=EXPRESSION_CHARS_MAX):
+    validate = partial(_validate, row=row, any_element=any_element)
+    for step in compile_in_steps(expression, validate, length_max=EXPRESSION_CHARS_MAX, any_element=any_element):
         first = step
         await pause()
     pause_at = 0.0
@@ -59,8 +60,8 @@ async def row_filter(expression: str, row: Any) -> RowFilter:
                 pause_at = perf_counter() + PAUSE_EVERY_S
         return bool(outcome)
 
-    _FILTERS[expression, row] = matches
-    while len(_FILTERS) > FILTERS_MAX or sum(len(text) for text, _ in _FILTERS) > CACHED_CHARS_MAX:
+    _FILTERS[expression, row, any_element] = matches
+    while len(_FILTERS) > FILTERS_MAX or sum(len(text) for text, *_ in _FILTERS) > CACHED_CHARS_MAX:
         del _FILTERS[next(iter(_FILTERS))]
     return matches
 
@@ -70,7 +71,7 @@ async def matching(items: Sequence[Any], matches: RowFilter | None) -> Sequence[
     return items if matches is None else [item for item in items if await matches(item)]
 
 
-def _validate(comparison: Comparison, row: Any) -> Any:
+def _validate(comparison: Comparison, row: Any, *, any_element: bool) -> Any:
     """Validate a comparison. Raises BadFilter.
 
     Rows may omit a numeric or boolean field whose value is zero. For such a field, return that value.
@@ -78,7 +79,9 @@ def _validate(comparison: Comparison, row: Any) -> Any:
     kind = row
     is_struct_field = True
     for depth, part in enumerate(comparison.path):
-        is_struct_field = is_struct_field and _has_fields(kind)
+        is_struct_field = is_struct_field and (
+            _has_fields(kind) or (any_element and get_origin(kind) in (list, tuple))
+        )
         kind = _field(kind, part)
         if kind is None:
             raise BadFilter(f'Selector "{".".join(comparison.path[: depth + 1])}" is not valid')

@@ -22,6 +22,7 @@ from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import can_read_imports
 from node.backend.interface import QueryResult, ReadMode
 from node.errors import NodeError
+from raftstate.state.dependencies import DEPENDS_ON
 
 CACHED_WAIT_S = 5.0
 DENIED_WAIT_S = 5.0
@@ -88,13 +89,21 @@ class LocalViewSource(Source):
         return None
 
 
-class DatacenterSource(Source):
+class FollowedSource(Source):
+    """Serves ``?cached`` with stale reads, for a query that older servers reject or whose index outruns its rows."""
+
+    has_cache = True
+
+    def is_cached(self) -> bool:
+        return self.ctx.unfiltered.query_now(self.name, self.params) is not None
+
+
+class DatacenterSource(FollowedSource):
     """Another datacenter, which checks the token itself."""
 
     needs_permission: bool
     """Whether the endpoint denies a token instead of filtering the result."""
 
-    has_cache = True
     is_remote = True
 
     async def query(self, mode: ReadMode, min_index: int = 0, wait_s: float = 0.0) -> QueryResult:
@@ -104,9 +113,6 @@ class DatacenterSource(Source):
             name = self.ctx.datacenter
             raise HttpError(403, f"Permission denied: datacenter {name} does not allow the token to read this")
         return result
-
-    def is_cached(self) -> bool:
-        return self.ctx.unfiltered.query_now(self.name, self.params) is not None
 
 
 class PeerSource(Source):
@@ -147,5 +153,7 @@ def source_of(ctx: Context, request: web.Request, name: str, params: dict[str, A
     source = Source(ctx, name, params)
     if not prefers_view or source.reports_on_other_rows():
         return source
+    if DEPENDS_ON in params or name == "health.ingress":
+        return FollowedSource(ctx, name, params)
     is_shared_by_tokens = ctx.access is None or not query_spec(name).per_token
     return LocalViewSource(ctx, name, params) if is_shared_by_tokens else source

@@ -15,7 +15,10 @@ from typing import Any
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
-from raftstate.entries import INTENTIONS, KINDS
+from node.backend.selection.new_defaults import as_looked_up
+from raftstate.entries import INTENTIONS, KINDS, BadEntry
+from raftstate.entries.any_case import AnyCaseEntries
+from raftstate.entries.compiler import SPLITS_MAX, SPLITTER, Budget, OverBudget, compile_plan
 from raftstate.entries.extensions import EXT_AUTHZ, declared_authz
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.ingress_gateway import INGRESS_GATEWAY
@@ -43,13 +46,17 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    before = violations(entries, l7_services.values())
+    current = await as_looked_up(ctx.unfiltered, dict(entries))
+    before = violations(current, l7_services.values())
     l7_names = {WILDCARD, *l7_services.values()}
     for change in changes:
+        if isinstance(current, AnyCaseEntries) and isinstance(change, c.SetConfigEntry | c.DeleteConfigEntry):
+            entries.pop(current.stored_key((change.kind, change.name)), None)
         await _apply(ctx, change, entries, l7_services)
-    new = violations(entries, l7_services.values()) - before
+    after = await as_looked_up(ctx.unfiltered, entries)
+    new = violations(after, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
-        if change.name not in l7_names and not declared_protocol(entries, change.name):
+        if change.name not in l7_names and not declared_protocol(after, change.name):
             new.add(_not_http_reason(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))
@@ -94,6 +101,8 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
         if kind != REQUEST_TESTS.name and _has_http_port(entries, name):
             continue
         if (protocol := declared_protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
+            if kind == SPLITTER and _splits_http(entries, name):
+                continue
             messages.add(
                 f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
                 "set Protocol to http, http2 or grpc in its service-defaults first"
@@ -107,6 +116,15 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
         if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
             messages.add(_not_http_reason(name, protocol))
     return messages
+
+
+def _splits_http(entries: Entries, name: str) -> bool:
+    """Whether a name has an HTTP protocol through its splitter's targets."""
+    try:
+        plan = compile_plan(name, lambda *key: entries.get(key), "", at_gateway=True, budget=Budget(SPLITS_MAX))
+    except (BadEntry, OverBudget):
+        return False
+    return plan.protocol in HTTP_PROTOCOLS
 
 
 def _has_http_port(entries: Entries, name: str) -> bool:

@@ -23,7 +23,14 @@ from node.backend.state_reads.views import canonical
 from node.errors import Refused
 from raftstate.state import commands as c
 
-_DEPENDING_ON_ROWS = (c.CatalogRegister, c.DeregisterService, c.DeregisterCheck, c.SessionRenew, c.SessionDestroy)
+_DEPENDING_ON_ROWS = (
+    c.CatalogRegister,
+    c.DeregisterService,
+    c.DeregisterCheck,
+    c.SessionCreate,
+    c.SessionRenew,
+    c.SessionDestroy,
+)
 """Intentions and prepared queries depend on rows too. But their handlers validate them against the stored state, and
 must not do so for a token that may not write them."""
 

@@ -11,10 +11,13 @@ from node.server.traffic.canary.entries import Entry, resolver_for, splitter_for
 from raftstate.entries.compiler import RESOLVER, SPLITTER
 from raftstate.model.rows.canary import BY_EDIT, Canary
 from raftstate.model.rows.catalog import CRITICAL, PASSING, InstanceHealth
+from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import compile_filter
 from raftstate.state import commands as c
 from raftstate.state.canaries import Canaries
+from raftstate.state.config_entries import StoredEntries
 from raftstate.state.families import run_query
+from raftstate.state.levels import has_default
 from raftstate.state.store import Store
 
 
@@ -28,7 +31,7 @@ class Service:
 
     def entry(self, kind: str) -> Entry:
         """Return the service's entry of a kind; empty if it has none."""
-        row = self.store.config_entries.rows.get((kind, self.name))
+        row = StoredEntries(self.store).row(kind, self.name)
         return {} if row is None else row.entry
 
     def _index_of(self, kind: str) -> int:
@@ -47,7 +50,10 @@ class Service:
 
     def instances(self, expression: str) -> list[InstanceHealth]:
         """Return the sidecars that a subset's filter selects. Raises BadFilter."""
-        return [row for row, fields in self._sidecars if not expression or compile_filter(expression)(fields)]
+        if not expression:
+            return [row for row, _ in self._sidecars]
+        matches = compile_filter(expression, any_element=has_default(self.store, FILTER_ANY_ELEMENT))
+        return [row for row, fields in self._sidecars if matches(fields)]
 
     def count_healthy(self, expression: str) -> int:
         """Return how many of these can take calls."""

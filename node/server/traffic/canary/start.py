@@ -29,7 +29,7 @@ from raftstate.model.rows.new_defaults import CANARY_CLIENT_ERRORS, KUBERNETES_S
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.filter import comparisons
 from raftstate.state import new_defaults
-from raftstate.state.config_entries import all_entries
+from raftstate.state.config_entries import all_entries, as_looked_up
 from raftstate.state.external import gateways_to
 from raftstate.state.levels import level_of
 from raftstate.state.links import Links
@@ -117,7 +117,7 @@ def _problems(service: Service) -> Iterator[str]:
     is_kubernetes_service = any(row.target_ports for row in instances)
     if is_kubernetes_service and KUBERNETES_SERVICE_ROUTING.name not in new_defaults.in_effect(store).value:
         yield f"calls to the ClusterIP of {name} would ignore the split: {KUBERNETES_SERVICE_ROUTING.remedy}"
-    if declared_protocol(all_entries(store), name) not in HTTP_PROTOCOLS:
+    if declared_protocol(as_looked_up(store, all_entries(store)), name) not in HTTP_PROTOCOLS:
         yield (
             f"{name} is configured as a TCP service, and a canary splits and compares HTTP requests: "
             "set Protocol to http, http2 or grpc in its service-defaults first"

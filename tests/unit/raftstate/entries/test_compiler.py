@@ -221,7 +221,7 @@ def test_failover_to_other_clusters(failover: dict[str, Any], expected: list[str
     change = {(RESOLVER, "a"): {"Failover": {"*": failover}}}
     assert targets_of(plan("a", stored | change)) == ["a", *expected]
     assert combined_problem(change, stored, "dc1") == ""
-    assert "need feature level 2" in combined_problem(change, stored, "dc1", local_only=True)
+    assert "need feature level 2" in combined_problem(change, stored, "dc1", level=1)
 
 
 def test_an_upstream_in_another_cluster() -> None:

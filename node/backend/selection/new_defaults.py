@@ -1,0 +1,22 @@
+"""Reads that depend on the cluster's new defaults (`raftstate.model.rows.new_defaults`)."""
+
+from __future__ import annotations
+
+from node.backend.interface import Reads
+from node.errors import Unsupported
+from raftstate.entries.affected import Entries
+from raftstate.entries.any_case import AnyCaseEntries
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NewDefault
+
+
+async def has_default(backend: Reads, default: NewDefault) -> bool:
+    """Whether a new default is in effect."""
+    try:
+        return default.name in (await backend.query("config.new_defaults", {}, mode="stale")).raw
+    except Unsupported:  # up to 0.5.0
+        return False
+
+
+async def as_looked_up(backend: Reads, entries: Entries) -> Entries:
+    """Return entries in which a lookup finds what it does on the servers."""
+    return AnyCaseEntries(entries) if entries and await has_default(backend, NAMES_IGNORE_CASE) else entries

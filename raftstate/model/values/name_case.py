@@ -1,0 +1,36 @@
+"""The one rule for the case of names: two *spellings* are the same name if they have the same key."""
+
+from __future__ import annotations
+
+
+def name_key(name: str) -> str:
+    """Return what all spellings of a service's or node's name have in common. Source: Consul's state indexes."""
+    return name.lower()
+
+
+class Spellings:
+    """The spellings under which names are stored."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, set[str]] = {}
+
+    def add(self, name: str) -> None:
+        """Add a stored name."""
+        self._names.setdefault(name_key(name), set()).add(name)
+
+    def remove(self, name: str) -> None:
+        """Remove a name that is no longer stored."""
+        key = name_key(name)
+        self._names[key].remove(name)
+        if not self._names[key]:
+            del self._names[key]
+
+    def of(self, name: str) -> tuple[str, ...]:
+        """Return the stored spellings of a name in order; if there is none, the name itself."""
+        names = self._names.get(name_key(name), (name,))
+        return tuple(names) if len(names) == 1 else tuple(sorted(names))
+
+    def find(self, name: str) -> str:
+        """Return the one spelling that a name refers to: itself, unless only others are stored."""
+        names = self.of(name)
+        return name if name in names else names[0]

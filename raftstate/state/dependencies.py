@@ -1,0 +1,34 @@
+"""Lets any query also watch the tables from which a handler completes its response.
+
+The handler reads those after the query, so its rows are never older than the index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from raftstate.state.catalog_tables import INSTANCE_LIST
+from raftstate.state.changes import WatchKey
+from raftstate.state.result import ReadResult
+
+if TYPE_CHECKING:
+    from raftstate.state.store import Store
+
+DEPENDS_ON = "depends_on"
+"""The parameter. Its value is a list of keys of `TABLES`. Servers up to release 0.9.0 reject it."""
+TABLES: dict[str, tuple[WatchKey, ...]] = {
+    "instances": ((INSTANCE_LIST,),),
+    "health": ((INSTANCE_LIST,), ("nodes",), ("checks",)),
+    "intentions": (("intentions",),),
+    "entries": (("config-all",),),
+    "defaults": (("config-kind", "service-defaults"), ("config-kind", "proxy-defaults")),
+    "certificates": (("public-certificates",),),
+    "peerings": (("peerings",),),
+}
+
+
+def depending_on(store: Store, result: ReadResult, tables: Iterable[str]) -> ReadResult:
+    """Return a result whose index also advances with these tables."""
+    watch = tuple(key for table in dict.fromkeys(tables) for key in TABLES[table])
+    return ReadResult(max(result.index, store.index_of(watch)), result.value, (*result.watch, *watch))

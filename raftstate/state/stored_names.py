@@ -1,0 +1,42 @@
+"""Applies a write to the node that is stored under another spelling of its name.
+
+An exact match always wins, so nodes that differ only in case stay separate. Agents always use their exact names.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
+from raftstate.model.values.name_case import name_key
+from raftstate.state import commands as c
+from raftstate.state.command_nodes import nodes_in, with_nodes
+from raftstate.state.levels import AS_CONSUL_LEVEL, has_default, level_of
+from raftstate.state.store import Store
+
+
+def ignores_case(store: Store) -> bool:
+    """Whether writes and configuration entries ignore the case of names."""
+    return has_default(store, NAMES_IGNORE_CASE) and level_of(store) >= AS_CONSUL_LEVEL
+
+
+def with_stored_nodes(store: Store, command: Any) -> Any:
+    """Return a command with its nodes spelled as they are stored before it runs."""
+    unknown = [name for name in nodes_in(command) if name not in store.nodes.rows]
+    if not (unknown and ignores_case(store)):
+        return command
+    created = _created_by(command)
+    spellings = {}
+    for name in unknown:
+        stored = store.nodes.spellings.find(name)
+        spellings[name] = stored if stored != name else created.get(name_key(name), name)
+    return with_nodes(command, spellings)
+
+
+def _created_by(command: Any) -> dict[str, str]:
+    """Return the first spelling of each node that a command may create, by its key."""
+    if isinstance(command, c.Txn):
+        nodes = [op.node for op in command.ops if isinstance(op, c.TxnNode) and op.verb in ("set", "cas")]
+    else:
+        nodes = [command.node] if isinstance(command, c.CatalogRegister) else []
+    return {name_key(row.node): row.node for row in reversed(nodes)}
