@@ -158,6 +158,8 @@ class LocalState:
             definition, row, token, origin, port_ranks=ranks, has_finished=has_finished
         )
         self.ports.update(row.port_numbers)
+        for check in self.checks_of(service_id):  # the catalog does the same with its copies
+            check.row = msgspec.structs.replace(check.row, service_name=row.service, service_tags=row.tags)
         self.changed(("service", service_id))
         former_ports = before.row.ports if before is not None else msgspec.UNSET
         if row.ports == former_ports:

@@ -54,22 +54,17 @@ class OtherSpellings:
     def restrictions(self, peer: str, source: Side, destination: Side) -> Iterator[Intention]:
         """Yield the intentions in other spellings that deny some or all calls of a pair, in order of precedence.
 
-        An intention for the exact source overrides the later ones with the same spelling of the destination. One
-        that is exact on both sides overrides all later ones.
+        An intention is overridden by an earlier one that spells each side as it does, or as the call does.
         """
-        own = {destination[0], WILDCARD}
-        decided: set[str] = set()
+        exact = set(product((source[0], WILDCARD), (destination[0], WILDCARD)))
+        earlier: set[tuple[str, str]] = set()
         for sides in product(_covering(destination), _covering(source)):
-            rows = [row for row in self._rows.get((peer, *sides), ()) if destination_of(row)[0] not in decided]
-            for row in rows:
-                spelling = destination_of(row)[0]
-                is_for_source = source_of(row)[0] in (source[0], WILDCARD)
-                if is_for_source:
-                    decided.add(spelling)
-                if not (is_for_source and spelling in own) and not _allows_all(row):
+            rows = {(source_of(row)[0], destination_of(row)[0]): row for row in self._rows.get((peer, *sides), ())}
+            for names, row in rows.items():
+                overriding = product((names[0], source[0], WILDCARD), (names[1], destination[0], WILDCARD))
+                if names not in exact and not allows_all(row) and earlier.isdisjoint(overriding):
                     yield row
-            if decided & own:
-                return
+            earlier.update(rows)
 
 
 def restricted(granted: Intention | None, restrictions: Iterable[Intention]) -> Intention | None:
@@ -80,7 +75,7 @@ def restricted(granted: Intention | None, restrictions: Iterable[Intention]) -> 
     for row in restrictions:
         if row.action == DENY:
             return row
-        if granted is None or _allows_all(granted):
+        if granted is None or allows_all(granted):
             granted = row
         elif row.permissions != granted.permissions:
             denials = tuple(item for item in row.permissions if item.action == DENY)
@@ -89,7 +84,8 @@ def restricted(granted: Intention | None, restrictions: Iterable[Intention]) -> 
     return granted
 
 
-def _allows_all(row: Intention) -> bool:
+def allows_all(row: Intention) -> bool:
+    """Whether an intention allows every call, without conditions."""
     return row.action == ALLOW and not row.permissions and row.jwt is None
 
 

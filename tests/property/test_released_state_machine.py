@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raftstate.entries import KINDS
 from raftstate.entries.schema import type_info_of
+from raftstate.model.rows import new_defaults
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
@@ -136,3 +137,20 @@ def test_reworded_errors_give_the_same_state() -> None:
         applied = machine.apply(index, encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)))
     for text, error in zip(invalid, applied.value["Errors"], strict=True):
         assert text in error["What"]
+
+
+def test_what_follows_consul_from_the_next_level_gives_the_same_state() -> None:
+    log = [
+        c.KVSet(new_defaults.KEY, new_defaults.NAMES_IGNORE_CASE.name.encode()),
+        *(
+            c.CatalogRegister(Node(name, "::1", id), external=True)
+            for name, id in (("n", "1"), ("N", "2"), ("n", "3"))
+        ),
+        *(c.SetConfigEntry("service-defaults", name, {"Protocol": "http"}) for name in ("db", "DB")),
+        c.SetConfigEntry("service-splitter", "shop", {"Splits": [{"Weight": 100, "Service": "db"}]}),
+        c.SetConfigEntry("service-router", "Db", {"Routes": []}),
+        c.DeleteConfigEntry("service-defaults", "Db"),
+        c.Txn((c.TxnKV("set", "a", b"1"), c.TxnNode("delete-cas", Node("absent", ""), 5))),
+    ]
+    with last_release() as release:
+        assert_same_states(release, log)

@@ -52,6 +52,7 @@ def expose(args: Args) -> None:
         echo(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.intentions.matching("destination", service).fetch()[service]
+    rows = [row for row in rows if row["DestinationName"] in (service, "*")]  # other spellings allow nothing
     matching = next((row for row in rows if _applies(row, gateway)), None)
     # A new intention would override the permissions, ports or JWT requirement of a wildcard intention.
     if matching is not None and (

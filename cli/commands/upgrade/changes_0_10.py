@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
+from cli.commands.upgrade.hidden_nodes import tokens_with_hidden_nodes
 from cli.commands.upgrade.rules import Rule
+from cli.commands.upgrade.spellings import (
+    denials_for_other_spellings,
+    entries_for_other_spellings,
+    objects_that_differ_in_case,
+)
 
-RULES: tuple[Rule, ...] = ()
+RULES: tuple[Rule, ...] = (
+    objects_that_differ_in_case,
+    entries_for_other_spellings,
+    denials_for_other_spellings,
+    tokens_with_hidden_nodes,
+)
 
 NOTES: tuple[str, ...] = (
     "An ephemeral host that is shut down cleanly is deregistered, instead of turning critical.",
     "A read that reaches no server fails with 500 instead of 503. A blocking query for an index that the cluster has "
     "not reached returns after 5 s.",
+    "Once the upgrade is finalized, delete-cas of an absent node, service or check fails its transaction, as in "
+    "Consul. Use delete where the object may be absent.",
+    "A Docker check is now critical, instead of warning, if its container or the engine is not running.",
 )

@@ -11,6 +11,7 @@ import contextlib
 from http import HTTPMethod
 
 from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
+from node.agent.checks.docker import has_failed_to_run
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, all_addresses, connect_first
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
@@ -103,6 +104,8 @@ def script_probe(definition: CheckDefinition) -> Probe:
         output = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX))
         try:
             code = await run_in_group(definition.args, timeout_s, on_output=output.add, with_stderr=True)
+            if code == 1 and await has_failed_to_run(definition.args, output.text(), timeout_s):
+                return CheckResult(CRITICAL, output.text())
         except TimeoutError:
             text = f"Timed out ({format_duration(timeout_s)}) running check"
             return CheckResult(CRITICAL, f"{text}\n\n{output.text()}" if output.total else text)

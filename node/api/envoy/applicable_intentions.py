@@ -18,9 +18,7 @@ def intentions_for(service: str, instance: str, rows: Iterable[Intention], defau
     destinations = ((name_key(service), instance), (name_key(service), ""), (WILDCARD, ""))
     rows = [row for row in rows if folded_side(destination_of(row)) in destinations]
     sources = set(map(source_of, rows))
-    spellings = Spellings()
-    for name, _ in sources:
-        spellings.add(name)
+    spellings = Spellings(name for name, _ in sources)
     is_exact = all(destination_of(row)[0] in (service, WILDCARD) for row in rows)
     if is_exact and all(len(spellings.of(name)) == 1 for name, _ in sources):
         return rows

@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.lint.dangling import dangling_in_entry, dangling_in_intention
-from raftstate.entries.lint.protocols import protocol_conflicts
+from raftstate.entries.lint.protocols import listener_conflicts, protocol_conflicts
 from raftstate.entries.lint.routes import GatewayRoutes
 from raftstate.entries.lint.rules import unreachable_in_entry, unreachable_permissions
 from raftstate.entries.lint.view import ClusterView, EntryChanges
@@ -31,6 +31,7 @@ def warnings_about(before: ClusterView, changes: EntryChanges, intentions: Itera
         (text for intention in intentions for text in _about_intention(after, intention)),
         _about_other_routes(before, after, changes),
         protocol_conflicts(before, after, changes),
+        listener_conflicts(before, after),
     )
     warnings = list(islice(all_warnings, WARNINGS_MAX + 1))
     if len(warnings) > WARNINGS_MAX:

@@ -13,11 +13,13 @@ from typing import Any
 
 import msgspec
 
+from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, CERTIFICATE_KINDS, CertificateRef
 from raftstate.entries.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.entries.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.entries.kinds.service_intentions import SourceSchema
+from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.entries.lint.view import ClusterView, did_you_mean
 from raftstate.entries.references import EntryKey
@@ -39,6 +41,20 @@ def dangling_in_entry(view: ClusterView, key: EntryKey) -> Problems:
     if kind.write in ("service", "intentions") and not kind.declares_service:
         yield from _misspelled(view, "Name", key[1])
     yield from _in_parts(view, view.parsed(key))
+    yield from _missing_subsets(view, key)
+
+
+def _missing_subsets(view: ClusterView, key: EntryKey) -> Problems:
+    """A write is rejected for these only if calls can reach them, and so not for a split of weight 0."""
+    entries = AnyCaseEntries(view.entries)
+    for at, part in parts_of(view.parsed(key)):
+        if not (subset := getattr(part, "service_subset", "")) or getattr(part, "peer", ""):
+            continue
+        service = part.service or key[1]
+        resolver = entries.get((SERVICE_RESOLVER.name, service), {})
+        is_known = subset in (resolver.get("Subsets") or ()) or resolver.get("Redirect")
+        if not is_known and view.may_read(SERVICE_RESOLVER.name, service):
+            yield f"{at}.ServiceSubset", f"service {service!r} has no subset {subset!r}, so no call can go there"
 
 
 def dangling_in_intention(view: ClusterView, intention: Intention) -> Problems:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from raftstate.entries.compiler import DEFAULTS, GLOBAL
 from raftstate.entries.gateway_routes import ROUTE_KINDS
+from raftstate.entries.ingress import INGRESS, services_behind_ingress
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.http_route import HTTP_ROUTE
 from raftstate.entries.lint.view import ClusterView, EntryChanges
@@ -38,3 +39,22 @@ def protocol_conflicts(before: ClusterView, after: ClusterView, changes: EntryCh
                     f"{key[0]} {key[1]!r}: {at}: service {service!r} has protocol tcp, so it gets every request as "
                     "HTTP/1.1: set its Protocol to http, http2 or grpc, or use a tcp-route"
                 )
+
+
+def listener_conflicts(before: ClusterView, after: ClusterView) -> Iterator[str]:
+    """Yield a warning for each ``tcp`` service that a write puts behind an ``ingress-gateway``'s HTTP listener."""
+    for gateway, port, service in sorted(_tcp_behind_http(after) - _tcp_behind_http(before)):
+        yield (
+            f"{INGRESS} {gateway!r}: the listener on port {port} sends HTTP requests to {service!r}, which has "
+            "protocol tcp: give both the same Protocol"
+        )
+
+
+def _tcp_behind_http(view: ClusterView) -> set[tuple[str, int, str]]:
+    return {
+        (gateway, listener.port, service)
+        for gateway in view.names(INGRESS)
+        for service, listener, _ in services_behind_ingress(view.entries[INGRESS, gateway], lambda *_: None, tuple)
+        if listener.protocol in HTTP_PROTOCOLS and view.may_read(DEFAULTS, service)
+        if declared_protocol(view.entries, service) == "tcp"
+    }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 
 def name_key(name: str) -> str:
     """Return what all spellings of a service's or node's name have in common. Source: Consul's state indexes."""
@@ -11,8 +13,10 @@ def name_key(name: str) -> str:
 class Spellings:
     """The spellings under which names are stored."""
 
-    def __init__(self) -> None:
+    def __init__(self, names: Iterable[str] = ()) -> None:
         self._names: dict[str, set[str]] = {}
+        for name in names:
+            self.add(name)
 
     def add(self, name: str) -> None:
         """Add a stored name."""

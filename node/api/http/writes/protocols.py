@@ -56,7 +56,9 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
     after = await as_looked_up(ctx.unfiltered, entries)
     new = violations(after, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
-        if change.name not in l7_names and not declared_protocol(after, change.name):
+        if change.name not in l7_names and not (
+            declared_protocol(after, change.name) or _splits_http(after, change.name)
+        ):
             new.add(_not_http_reason(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))

@@ -1,0 +1,165 @@
+"""On every route that can block, a changed result has a higher index, and a parked query returns.
+
+The routes come from the route table. One can block if its response has an index.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from node.api.http.endpoints.table import routes_by_name
+from tests.support.consul.differential.agents import product
+from tests.support.consul.differential.product import Product
+from tests.support.consul.differential.sequences import AREAS
+from tests.support.consul.differential.steps import Choices, Step
+from tests.support.consul.differential.watch import Watch
+
+PARAMETERS = {
+    "service": "web",
+    "node": "n1",
+    "state": "critical",
+    "gateway": "in",
+    "key": "a",
+    "kind": "service-defaults",
+    "name": "web",
+    "cluster": "prod",
+}
+IDS = {
+    "session": "$s0",
+    "query": "$q0",
+    "intentions": "$i0",
+    "policy": "$p0",
+    "role": "$r0",
+    "token": "$t0",
+    "binding-rule": "$b0",
+}
+VARIANTS = {
+    "catalog/services": ("?node-meta=env:prod", "?filter=ServicePort==80"),
+    "catalog/service/{service}": ("?merge-central-config", "?cached"),
+    "catalog/node-services/{node}": ("?merge-central-config",),
+    "catalog/gateway-services/{gateway}": ("catalog/gateway-services/out",),
+    "health/service/{service}": ("?merge-central-config", "?passing&stale", "health/service/Web?cached"),
+    "health/state/{state}": ("?node-meta=env:prod",),
+    "health/ingress/{service}": ("?passing&cached",),
+    "connect/intentions/exact": ("?source=db&destination=web",),
+    "connect/intentions/check": ("?source=db&destination=web", "?source=db&destination=i1"),
+    "connect/intentions/match": ("?by=destination&name=web&name=db", "?by=source&name=DB"),
+    "config/{kind}": ("config/", "config/tcp-route"),
+    "config/{kind}/{name}": ("config/tcp-route/web", "config/service-intentions/web"),
+    "kv/{key}": ("?recurse", "?keys"),
+}
+"""Further requests of a route: a query string, or a whole path."""
+NOT_WATCHED = {
+    "query/{id}/execute": "it returns an index, but never blocks, as in Consul",
+    "event/list": "its index is a hash, as in Consul",
+}
+NEVER_CHANGED: dict[str, str] = {}
+"""These are watched, but no write here changes them."""
+
+
+def put(path: str, body: Any = None, saves: str = "", method: str = "PUT") -> Step:
+    return Step("scripted", method, path, body, saves)
+
+
+def entry(kind: str, name: str, **fields: Any) -> Step:
+    return put("config", {"Kind": kind, "Name": name, **fields})
+
+
+def register(status: str, **service: Any) -> Step:
+    check = {"Name": service["Service"], "ServiceID": service["ID"], "Status": status}
+    body = {"Node": "N1", "Address": "127.1.0.1", "NodeMeta": {"env": "prod"}, "Service": service, "Check": check}
+    return put("catalog/register", body)
+
+
+def setup() -> Iterator[Step]:
+    """Create the objects that have IDs."""
+    yield put("session/create", {"LockDelay": "0s"}, "$s0")
+    yield put("query", {"Name": "web", "Service": {"Service": "web"}}, "$q0", "POST")
+    yield put("connect/intentions", {"SourceName": "db", "DestinationName": "web", "Action": "allow"}, "$i0", "POST")
+    yield put("acl/policy", {"Name": "web"}, "$p0")
+    yield put("acl/role", {"Name": "web", "Policies": [{"Name": "web"}]}, "$r0")
+    yield put("acl/token", {"Policies": [{"Name": "web"}]}, "$t0")
+    yield put("acl/auth-method", {"Name": "web", "Type": "jwt", "Config": {"JWTValidationPubKeys": [public_key()]}})
+    yield put("acl/binding-rule", {"AuthMethod": "web", "BindType": "service", "BindName": "web"}, "$b0")
+
+
+def public_key() -> str:
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+
+def scripted() -> Iterator[Step]:
+    """Change each route's result at least once."""
+    yield entry("terminating-gateway", "out", Services=[{"Name": "*"}])
+    yield entry("ingress-gateway", "in", Listeners=[{"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}])
+    yield register("critical", ID="i1", Service="WEB", Port=80)
+    yield entry("service-defaults", "WEB", Protocol="http")
+    yield register("passing", ID="in", Service="in", Kind="ingress-gateway")
+    yield register("critical", ID="i1", Service="WEB", Port=80, Connect={"Native": True})
+    yield register("critical", ID="in", Service="in", Kind="ingress-gateway")
+    yield entry("tcp-route", "web", Parents=[{"Name": "edge"}], Services=[{"Name": "db"}])
+    yield entry("api-gateway", "edge", Listeners=[{"Name": "db", "Port": 81, "Protocol": "tcp"}])
+    yield put("connect/intentions/exact?source=web&destination=db", {"Action": "allow"})
+    yield put("connect/intentions/$i0", method="DELETE")
+    yield put("session/create", {"Node": "n1", "Checks": []})
+    yield put("kv/a?acquire=$s0", "x")
+    yield put("session/destroy/$s0")
+    yield put("query/$q0", method="DELETE")
+    yield put("coordinate/update", {"Node": "n1", "Coord": {"Vec": [1] * 8}})
+    yield put("acl/policy/$p0", {"Name": "renamed"})
+    yield put("acl/auth-method/web", method="DELETE")
+    yield put("acl/token/$t0", method="DELETE")
+    yield put("connect/revocations", {"Kind": "service", "Value": "gone"})
+    yield put("connect/ca/configuration", {"Config": {"LeafCertTTL": "48h"}})
+    yield put("connect/ca/rotate")
+    yield put("peering/token", {"PeerName": "web"}, method="POST")
+    yield put("catalog/deregister", {"Node": "n1"})
+
+
+def generated(count: int) -> Iterator[Step]:
+    draw = Choices(1)
+    draw.names = ["web", "db"]
+    draw.nodes = ["n1", "n2"]
+    makers = list(chain.from_iterable(AREAS.values()))
+    steps = (draw.choice(makers)(draw) for _ in range(count))
+    return (step for step in steps if not step.is_read)
+
+
+def blocking_requests(lictor: Product) -> Iterator[Step]:
+    for name, route in routes_by_name().items():
+        pattern = name.removeprefix("GET /v1/")
+        if pattern == name or route.streams or pattern in NOT_WATCHED:
+            continue
+        values = PARAMETERS | {"id": next((IDS[part] for part in pattern.split("/") if part in IDS), "web")}
+        path = pattern.format_map(defaultdict(lambda: "1", values))
+        for variant in (path, *VARIANTS.get(pattern, ())):
+            request = path + variant if variant.startswith("?") else variant
+            if lictor.send("GET", lictor.fill(request)).query_index:
+                yield Step(pattern, "GET", request)
+            else:
+                assert variant == path, f"{request} has no index"
+
+
+@pytest.mark.parametrize("random_steps", [0, pytest.param(400, marks=pytest.mark.slow)])
+def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
+    with product(tmp_path / "lictor") as lictor, ExitStack() as stack:
+        for step in setup():
+            assert lictor.run(step, 0)["status"] == 200, (step, lictor.said)
+        watches = [stack.enter_context(closing(Watch(lictor, step))) for step in blocking_requests(lictor)]
+        for step in (*scripted(), *generated(random_steps)):
+            if lictor.run(step, 0)["status"] != 200:
+                assert step.kind != "scripted", (step, lictor.said)
+                continue
+            faults = {watch.step.path: fault for watch in watches if (fault := watch.fault())}
+            assert not faults, str(step)
+        unchanged = {watch.step.kind for watch in watches} - {watch.step.kind for watch in watches if watch.changes}
+        assert unchanged <= NEVER_CHANGED.keys(), "add a write that changes these routes"

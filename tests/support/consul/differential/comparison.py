@@ -1,0 +1,182 @@
+"""Runs a sequence on two products, finds where they differ, and shrinks the sequence.
+
+Each response is compared. After a write, so is the stored state, and Lictor's watches must have woken. Once the
+states differ, both are erased and the sequence goes on. The wording of errors is not compared.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from tests.support.consul.differential.difference import Deliberate, Difference
+from tests.support.consul.differential.normal_form import identity
+from tests.support.consul.differential.product import Product
+from tests.support.consul.differential.steps import (
+    Json,
+    Step,
+)
+from tests.support.consul.differential.watch import Watch
+
+WATCHES_MAX = 5
+LAGS_S = (0.02, 0.1, 0.5)
+"""DNS, cached reads and the catalog's copy of an agent's services may lag, so they are read after each pause."""
+_GENERATED_NAME = re.compile(r"^(web|db|[icnmv]\d)|:", re.IGNORECASE)
+_NEVER_BLOCKS = re.compile("agent|query ex|verdict")
+
+
+def mismatches(expected: Any, actual: Any, at: str = "") -> Iterator[tuple[str, Any, Any]]:
+    """Yield each place where two values differ, with both parts."""
+    if expected == actual:
+        return
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        if expected.get("status") != actual.get("status"):
+            yield f"{at}{expected['status']} -> {actual['status']}", expected, actual
+            return
+        for name in sorted({*expected, *actual}):
+            general = "*" if _GENERATED_NAME.search(name) else name
+            yield from mismatches(expected.get(name), actual.get(name), f"{at}.{general}")
+    elif isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
+        first = list(map(identity, expected))
+        second = list(map(identity, actual))
+        if first != second and sorted(first) == sorted(second):
+            yield f"{at} order", first, second
+            expected = sorted(expected, key=identity)
+            actual = sorted(actual, key=identity)
+        for one, other in zip(expected, actual, strict=True):
+            yield from mismatches(one, other, at)
+    else:
+        yield f"{at} {_how(expected, actual)}", expected, actual
+
+
+def _how(expected: Any, actual: Any) -> str:
+    first, second = (len(value) if isinstance(value, list) else value is not None for value in (expected, actual))
+    if first != second:
+        return "extra" if first < second else "missing"
+    return "spelling" if str(expected).lower() == str(actual).lower() else "differs"
+
+
+class Comparison:
+    def __init__(self, reference: Product, lictor: Product, table: Sequence[Deliberate]) -> None:
+        self.reference = reference
+        self.lictor = lictor
+        self.counts = Counter[str]()
+        """Steps, erasures, and the uses of each row of the table."""
+        self._table = table
+        self._watches: list[Watch] = []
+        self._done: list[Step] = []
+
+    def play(self, steps: Sequence[Step]) -> list[Difference]:
+        """Return the differences that are not in the table."""
+        self._done = []
+        self._erase()
+        is_limited = any(step.is_limited for step in steps)
+        if is_limited and [step.path for step in steps[:2]] != ["token", "role"]:  # shrinking has dropped them
+            steps = [Step("grant", "GRANT", "token", {}), Step("grant", "GRANT", "role", {}), *steps]
+        try:
+            return [difference for step in steps for difference in self._run(step)]
+        finally:
+            self._close_watches()
+
+    def _erase(self) -> None:
+        self._close_watches()
+        self._done = [step for step in self._done if step.method == "GRANT"]
+        self.reference.erase()
+        self.lictor.erase()
+
+    def _close_watches(self) -> None:
+        while self._watches:
+            self._watches.pop().close()
+
+    def _run(self, step: Step) -> list[Difference]:
+        self._done.append(step)
+        self.counts["steps"] += 1
+        if step.method == "GRANT":
+            self._close_watches()  # an index does not cover the token's permissions
+        found = self._read(step) if step.is_read else self._write(step)
+        self.counts.update({row.text for row in map(self._row_for, found) if row})
+        return [item for item in found if not self._row_for(item)]
+
+    def _read(self, step: Step) -> list[Difference]:
+        found = self._settled(partial(self._responses, step))
+        if step.method == "GET" and len(self._watches) < WATCHES_MAX and not _NEVER_BLOCKS.match(step.kind):
+            self._watches.append(Watch(self.lictor, step))
+        return found
+
+    def _write(self, step: Step) -> list[Difference]:
+        found = self._responses(step)
+        if not found and self.lictor.said.startswith("403"):
+            return []  # the state is compared after the next write
+        faults = list(self._watch_faults())
+        if any(map(self._diverges, found)):  # a difference in the state is only its consequence
+            in_state = self._states(step)
+        else:
+            in_state = self._settled(partial(self._states, step))
+            found += in_state
+        if any(map(self._diverges, in_state)):
+            self.counts["erasures"] += 1
+            self._erase()
+        return found + faults
+
+    def _responses(self, step: Step) -> list[Difference]:
+        """Consul's cache may stay outdated for days, so a cached read must reach the reference's plain result."""
+        number = len(self._done)
+        plain = step._replace(path=step.path.removesuffix("cached"))
+        return self._differences(step, self.reference.run(plain, number), self.lictor.run(step, number))
+
+    def _states(self, step: Step) -> list[Difference]:
+        return self._differences(step, self.reference.state(step), self.lictor.state(step))
+
+    def _differences(self, step: Step, expected: Json, actual: Json) -> list[Difference]:
+        found = []
+        for place, first, second in mismatches(expected, actual):
+            if "->" in place and self.lictor.said:
+                first = self.reference.said
+                second = self.lictor.said
+            found.append(Difference(f"{step.kind}: {place}", first, second, tuple(self._done)))
+        return found
+
+    def _settled(self, compare: Callable[[], list[Difference]]) -> list[Difference]:
+        found = compare()
+        step = self._done[-1]
+        may_lag = step.method == "DNS" or step.path.startswith("agent") or step.path.endswith("cached")
+        for pause_s in LAGS_S if may_lag else ():
+            if all(map(self._row_for, found)):
+                break
+            time.sleep(pause_s)
+            found = compare()
+        return found
+
+    def _watch_faults(self) -> Iterator[Difference]:
+        for watch in tuple(self._watches):
+            if fault := watch.fault():
+                watch.close()
+                self._watches.remove(watch)
+                yield Difference(f"watch {watch.step.kind}: {fault}", "", watch.step.path, tuple(self._done))
+
+    def _row_for(self, difference: Difference) -> Deliberate | None:
+        return next((row for row in self._table if row.covers(difference)), None)
+
+    def _diverges(self, difference: Difference) -> bool:
+        row = self._row_for(difference)
+        return row is None or not row.is_cosmetic
+
+    def shrink(self, difference: Difference, limit_s: float) -> Difference:
+        """Drop ever smaller runs of steps while the difference remains."""
+        counts = self.counts.copy()
+        deadline = time.monotonic() + limit_s
+        size = len(difference.steps) - 1
+        while size:
+            end = len(difference.steps) - 1
+            while end > 0 and time.monotonic() < deadline:
+                start = max(end - size, 0)
+                found = self.play(difference.steps[:start] + difference.steps[end:])
+                difference = next((item for item in found if item.summary == difference.summary), difference)
+                end = min(start, len(difference.steps) - 1)
+            size = min(size, len(difference.steps)) // 2
+        self.counts = counts
+        return difference

@@ -1,0 +1,108 @@
+"""Responses in which generated sequences have found differences from Consul."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from raftstate.entries.lint import ClusterView, warnings_about
+from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
+from raftstate.state import commands as c
+from raftstate.state.levels import AS_CONSUL_LEVEL, KEY
+from tests.support.api.acl import ask, guarded, token_with
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import eventually
+from tests.unit.node.api.http.acl.support_acl_api import get, put
+
+
+def instance(node: str, service: str, *statuses: str) -> dict[str, Any]:
+    checks = [{"Name": status, "Status": status, "Notes": status.removesuffix("passing")} for status in statuses]
+    return {"Node": node, "Address": "127.0.0.9", "Service": {"Service": service, "Tags": [node]}, "Checks": checks}
+
+
+async def opt_in(node: Node, default: NewDefault) -> None:
+    await node.backend.apply(c.KVSet(KEY, b"%d" % AS_CONSUL_LEVEL))
+    await put(node, "/v1/config", {"Kind": "mesh", "NewDefaults": {default.name: True}})
+    await eventually(lambda: node.agent.has_default(default))
+
+
+async def test_negated_filters_change_their_meaning_only_with_the_new_default(tmp_path: Path) -> None:
+    meanings = {
+        'Checks.Status != "passing"': ("bare", "mixed"),
+        'Checks.Status != "critical"': ("bare good", "good mixed"),
+        '"pass" not in Checks.Status': ("bare", "mixed"),
+        'Checks.Status not matches "^p"': ("bare", "mixed"),
+        "Checks.Notes is empty": ("bare good", "good mixed"),
+        'not Checks.Status == "critical"': ("bare good", "bare good"),
+        'Service.Proxy.Upstreams.DestinationName != "db"': ("bare good mixed", ""),
+    }
+    async with serving(tmp_path) as node:
+        for name, *statuses in (("bare",), ("good", "passing"), ("mixed", "passing", "critical")):
+            await put(node, "/v1/catalog/register", instance(name, "web", *statuses))
+        for column in (0, 1):
+            for expression, names in meanings.items():
+                rows = await node.get("/v1/health/service/web", params={"stale": "", "filter": expression})
+                assert " ".join(row["Node"]["Node"] for row in rows) == names[column], expression
+            await opt_in(node, FILTER_ANY_ELEMENT)
+
+
+async def test_lists_of_services_omit_hidden_nodes(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        for pair in (("vault", "payroll"), ("vault", "web"), ("open", "web")):
+            await put(node, "/v1/catalog/register", instance(*pair))
+        token = await token_with(
+            node.backend, 'service_prefix "" { policy = "read" } node "open" { policy = "read" }'
+        )
+        for mode in ("", "?stale", "?cached"):
+            assert await get(node, "/v1/catalog/services" + mode, token) == {"web": ["open"]}
+        assert [row["Name"] for row in await get(node, "/v1/internal/ui/services", token)] == ["web"]
+
+
+async def test_a_rule_gives_no_access_to_another_spelling(tmp_path: Path) -> None:
+    writes = (
+        ("/v1/catalog/register", {"Node": "N2", "Address": "127.0.0.8"}),
+        ("/v1/session/create", {"Node": "N2", "Checks": []}),
+        ("/v1/config", {"Kind": "service-defaults", "Name": "DB"}),
+        ("/v1/config", {"Kind": "service-defaults", "Name": "WEB"}),
+        ("/v1/txn", [{"Node": {"Verb": "delete", "Node": {"Node": "N2"}}}]),
+    )
+    rules = "".join(
+        f'{name} {{ policy = "write" }} ' for name in ('node "N2"', 'session "N2"', 'service "DB"', 'service "WEB"')
+    )
+    async with guarded(tmp_path) as node:
+        await opt_in(node, NAMES_IGNORE_CASE)
+        await put(node, "/v1/catalog/register", instance("n2", "web"))
+        await put(node, "/v1/config", {"Kind": "service-defaults", "Name": "db"})
+        one = await token_with(node.backend, rules)
+        both = await token_with(node.backend, rules + rules.lower())
+        for path, body in writes:
+            assert "Permission denied" in (await ask(node, "PUT", path, one, json=body))[1], body
+            await put(node, path, body, both)
+
+
+async def test_ingress_health_selects_like_service_health(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        listener = {"Port": 80, "Services": [{"Name": "shop"}]}
+        await put(node, "/v1/config", {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [listener]})
+        for status in ("passing", "critical"):
+            await put(node, "/v1/catalog/register", instance(status, "edge", status) | {"NodeMeta": {"is": status}})
+        for query in ("passing", "node-meta=is:critical", "near=passing", "passing&cached"):
+            rows = await get(node, f"/v1/health/ingress/Shop?{query}")
+            assert rows == await get(node, f"/v1/health/service/edge?{query}") != []
+
+
+def test_what_only_consul_rejects_gets_a_warning() -> None:
+    view = ClusterView({("service-defaults", "db"): {"Protocol": "tcp"}})
+    splitter = {"Splits": [{"Weight": 100}, {"Weight": 0, "ServiceSubset": "v2"}]}
+    assert "has no subset 'v2'" in warnings_about(view, {("service-splitter", "db"): splitter})[0]
+    gateway = {"Listeners": [{"Port": 80, "Protocol": "http", "Services": [{"Name": "db"}]}]}
+    assert "has protocol tcp" in warnings_about(view, {("ingress-gateway", "edge"): gateway})[0]
+
+
+async def test_a_separately_registered_check_follows_its_service(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", {"ID": "a", "Name": "web"})
+        await node.put("/v1/agent/check/register", {"Name": "up", "ServiceID": "a", "TTL": "1h"})
+        await node.put("/v1/agent/service/register", {"ID": "a", "Name": "shop", "Tags": ["v2"]})
+        check = (await node.get("/v1/agent/checks"))["up"]
+        assert (check["ServiceName"], check["ServiceTags"]) == ("shop", ["v2"])
