@@ -21,6 +21,7 @@ from raftstate.model.rows.acl import (
     TemplatedPolicy,
     Token,
 )
+from raftstate.state.changes import WatchKey
 from raftstate.state.commands import (
     BootstrapACL,
     DeletePolicy,
@@ -57,7 +58,7 @@ ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=
 ACL = ("acl",)
 """The watch key that every ACL change triggers.
 
-A watcher of one token watches only that token's rows (`_linked_watch_keys`), so that an agent with many cached tokens
+A watcher of one token watches only that token's rows (`linked_watch_keys`), so that an agent with many cached tokens
 does not refetch them all whenever one is created.
 """
 
@@ -250,8 +251,21 @@ def token(store: Store, accessor_id: str = "", secret_hash: str = "") -> ReadRes
         if row is None:
             lower_id = accessor_id.lower()
             row = next((row for id, row in store.tokens.rows.items() if id.lower() == lower_id), None)
-        return store.result(row, ("token", row.accessor_id if row is not None else accessor_id))
+        if row is None:
+            return store.result(None, ("token", accessor_id))
+        return store.result(row, ("token", row.accessor_id), *linked_watch_keys(store, row))
     return store.result(store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash))
+
+
+def linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
+    """Return the watch keys of the roles and policies that a token links to, including deleted ones."""
+    keys = [("acl-policy", policy_id) for policy_id in row.policies]
+    for role_id in row.roles:
+        keys.append(("acl-role", role_id))
+        role = store.acl_roles.rows.get(role_id)
+        if role is not None:
+            keys.extend(("acl-policy", policy_id) for policy_id in role.policies)
+    return list(dict.fromkeys(keys))
 
 
 def tokens(store: Store) -> ReadResult:
@@ -263,7 +277,7 @@ def list_redacted(store: Store) -> ReadResult:
     """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
     redacted_rows = scan_of(rows, lambda batch: [msgspec.structs.replace(row, secret_hash="") for row in batch])
-    return store.result(redacted_rows, ("tokens",))
+    return store.result(redacted_rows, ACL)  # responses have the names of policies and roles
 
 
 def policy(store: Store, id: str = "", name: str = "") -> ReadResult:

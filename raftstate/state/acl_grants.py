@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftstate.model.rows.acl import ANONYMOUS_ID, Grants, NodeIdentity, ServiceIdentity, Token
-from raftstate.state.acl import ACL, ANONYMOUS, policy_of, template_rules
-from raftstate.state.changes import WatchKey
+from raftstate.state.acl import ACL, ANONYMOUS, linked_watch_keys, policy_of, template_rules
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 
@@ -24,22 +23,11 @@ def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> ReadRe
         row, watch = store.tokens.rows.get(ANONYMOUS_ID, ANONYMOUS), ("token", ANONYMOUS_ID)
     result = store.result(None, watch)
     if row is not None:
-        result = store.result(grants_of(store, row, datacenter), watch, *_linked_watch_keys(store, row))
+        result = store.result(grants_of(store, row, datacenter), watch, *linked_watch_keys(store, row))
     if cached is not None and cached[1].index == result.index:
         result = cached[1]  # none of its rows changed: return the same object, so that callers can tell
     store.tokens.cache(key, acl_index, result)
     return result
-
-
-def _linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
-    """Return the watch keys of the roles and policies that a token links to, including deleted ones."""
-    keys = [("acl-policy", policy_id) for policy_id in row.policies]
-    for role_id in row.roles:
-        keys.append(("acl-role", role_id))
-        role = store.acl_roles.rows.get(role_id)
-        if role is not None:
-            keys.extend(("acl-policy", policy_id) for policy_id in role.policies)
-    return list(dict.fromkeys(keys))
 
 
 def grants_of(store: Store, row: Token, datacenter: str) -> Grants:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftstate.entries.affected import Entries
 from raftstate.entries.gateway_status import external_rows, ingress_rows, services_behind
 from raftstate.entries.ingress import INGRESS, wildcard_ports
-from raftstate.model.rows.catalog import GATEWAYS
+from raftstate.model.rows.catalog import GATEWAYS, InstanceHealth
 from raftstate.model.values.name_case import name_key
 from raftstate.state import external
 from raftstate.state.catalog_queries import health_service
@@ -36,7 +36,7 @@ def health_ingress(store: Store, service: str) -> ReadResult:
     key = name_key(service)
     in_mesh = [name for name in store.services.spellings.of(service) if store.services.is_in_mesh(name)]
     watch: list[WatchKey] = [_ENTRIES, ("service", service), ("connect", service)]
-    rows = {}
+    rows: dict[tuple[str, str], InstanceHealth] = {}
     for gateway in sorted({name for kind, name in entries if kind in GATEWAYS}):
         if any(name_key(name) == key for name, _, _ in services_behind(gateway, entries, in_mesh)):
             instances = health_service(store, gateway)

@@ -47,4 +47,4 @@ def _rules(inventory: Inventory, holder: TokenRow | RoleRow) -> Iterator[str]:
     yield from (node_rules(item["NodeName"]) for item in holder.get("NodeIdentities") or ())
     for item in holder.get("TemplatedPolicies") or ():
         variables = item.get("TemplateVariables")
-        yield rules_of(item["TemplateName"], variables["Name"] if variables else "")
+        yield rules_of(item["TemplateName"], variables.get("name", "") if variables else "")

@@ -48,9 +48,10 @@ def _missing_subsets(view: ClusterView, key: EntryKey) -> Problems:
     """A write is rejected for these only if calls can reach them, and so not for a split of weight 0."""
     entries = AnyCaseEntries(view.entries)
     for at, part in parts_of(view.parsed(key)):
-        if not (subset := getattr(part, "service_subset", "")) or getattr(part, "peer", ""):
+        service, subset, peer = (getattr(part, field, "") for field in ("service", "service_subset", "peer"))
+        if peer or not subset:
             continue
-        service = part.service or key[1]
+        service = service or key[1]
         resolver = entries.get((SERVICE_RESOLVER.name, service), {})
         is_known = subset in (resolver.get("Subsets") or ()) or resolver.get("Redirect")
         if not is_known and view.may_read(SERVICE_RESOLVER.name, service):

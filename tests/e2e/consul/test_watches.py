@@ -62,7 +62,16 @@ NOT_WATCHED = {
     "query/{id}/execute": "it returns an index, but never blocks, as in Consul",
     "event/list": "its index is a hash, as in Consul",
 }
-NEVER_CHANGED: dict[str, str] = {}
+NEVER_CHANGED = {
+    "acl/token/self": "it has the query of acl/token/{id}",
+    "mesh/traffic": "it needs running sidecars",
+    **dict.fromkeys(("canaries", "canary/{service}"), "they need running sidecars"),
+    **dict.fromkeys(("imported-services", "operator/federation/discarded"), "they need a second cluster"),
+    **dict.fromkeys(
+        (f"internal/kubernetes/{name}" for name in ("clusters", "pods/{cluster}", "services")),
+        "they need a Kubernetes cluster",
+    ),
+}
 """These are watched, but no write here changes them."""
 
 
@@ -122,6 +131,7 @@ def scripted() -> Iterator[Step]:
     yield put("connect/ca/configuration", {"Config": {"LeafCertTTL": "48h"}})
     yield put("connect/ca/rotate")
     yield put("peering/token", {"PeerName": "web"}, method="POST")
+    yield entry("exported-services", "default", Services=[{"Name": "*", "Consumers": [{"Peer": "web"}]}])
     yield put("catalog/deregister", {"Node": "n1"})
 
 
@@ -162,4 +172,4 @@ def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
             faults = {watch.step.path: fault for watch in watches if (fault := watch.fault())}
             assert not faults, str(step)
         unchanged = {watch.step.kind for watch in watches} - {watch.step.kind for watch in watches if watch.changes}
-        assert unchanged <= NEVER_CHANGED.keys(), "add a write that changes these routes"
+        assert unchanged <= NEVER_CHANGED.keys(), f"add writes that change {unchanged - NEVER_CHANGED.keys()}"

@@ -9,8 +9,11 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.requests.context import Context
+from node.backend.selection.new_defaults import as_looked_up
 from node.backend.selection.proxy_mode import with_mode
 from node.backend.selection.proxy_settings import sidecar_config, upstream_config
+from raftstate.entries.affected import Entries
+from raftstate.entries.compiler import DEFAULTS
 from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
@@ -29,11 +32,11 @@ async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], 
         return None
     entries = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
     proxy_defaults = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value
-    defaults = {str(entry["Name"]): entry for entry in entries}
+    defaults = await as_looked_up(ctx.backend, {(entry["Kind"], entry["Name"]): entry for entry in entries})
     return lambda row: merge_defaults(row, defaults, proxy_defaults)
 
 
-def merge_defaults(row: Row, defaults: Mapping[str, Entry], proxy_defaults: Entry | None) -> Row:
+def merge_defaults(row: Row, defaults: Entries, proxy_defaults: Entry | None) -> Row:
     """Return a row merged with the entries' defaults. Registered values take precedence. Pure."""
     if isinstance(row, InstanceHealth):
         return msgspec.structs.replace(row, service=merge_defaults(row.service, defaults, proxy_defaults))
@@ -44,10 +47,10 @@ def merge_defaults(row: Row, defaults: Mapping[str, Entry], proxy_defaults: Entr
 
 
 def _proxy(
-    service: str, registered: ServiceProxy | None, defaults: Mapping[str, Entry], proxy_defaults: Entry | None
+    service: str, registered: ServiceProxy | None, defaults: Entries, proxy_defaults: Entry | None
 ) -> ServiceProxy | None:
     proxy = registered or ServiceProxy()
-    service_defaults = defaults.get(proxy.destination_service_name or service)
+    service_defaults = defaults.get((DEFAULTS, proxy.destination_service_name or service))
     config = _with_protocol(
         sidecar_config(proxy.config, service_defaults, proxy_defaults),
         protocol_of(proxy.config),
@@ -61,7 +64,7 @@ def _proxy(
         name = item.destination_name
         config = upstream_config(item.config, name, service_defaults, item.destination_peer.lower())
         return msgspec.structs.replace(
-            item, config=_with_protocol(config, protocol_of(config), defaults.get(name), proxy_defaults)
+            item, config=_with_protocol(config, protocol_of(config), defaults.get((DEFAULTS, name)), proxy_defaults)
         )
 
     if registered is not None:

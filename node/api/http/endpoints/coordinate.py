@@ -24,6 +24,7 @@ from node.api.http.responses.respond import empty, json_response
 from node.api.http.responses.wan_members import wan_coordinates
 from node.api.http.writes.writing import body_as, write
 from node.backend.acl.permissions import node_write
+from node.backend.interface import Reads
 from node.multicluster.federation import api as federation
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.kv import KVEntry
@@ -55,7 +56,10 @@ async def _wait_for_change(ctx: Context, request: web.Request) -> dict[str, str]
     options = read_options(request.query, request.headers)
     mode = options.mode
     deadline = deadline_of(options)
-    queries = ((ctx.backend, "health.agents", {}), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
+    queries: tuple[tuple[Reads, str, dict[str, str]], ...] = (
+        (ctx.backend, "health.agents", {}),
+        (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}),
+    )
     if options.min_index:
         waits = [
             asyncio.ensure_future(

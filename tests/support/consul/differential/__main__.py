@@ -32,7 +32,7 @@ def main() -> int:
                     print(f"seed {seed}: {products.shrink(difference, options.shrink)}\n", flush=True)
                 found[difference.summary] += 1
                 failed.add(seed)
-            if number % 50 == 0:
+            if number % 10 == 0:
                 print(f"{number} of {len(seeds)} sequences; differences in {sorted(failed)}\n", file=sys.stderr)
     for name, count in (*products.counts.most_common(), *sorted(found.items())):
         print(f"{count:7} {name[:110]}")

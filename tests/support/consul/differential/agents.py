@@ -21,6 +21,9 @@ from tests.support.nodes.released import command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
+START_S = 600.0
+"""A search may run at a low priority on a busy machine."""
+
 
 @contextmanager
 def comparison(directory: Path, consul: str = "") -> Iterator[Comparison]:
@@ -54,7 +57,7 @@ def product(directory: Path, program: Sequence[str] = LICTOR, *, is_old: bool = 
     (directory / "agent.json").write_text(json.dumps(config))
     address = f"127.0.0.1:{http}"
     with running(*program, "agent", "-dev", "-config-file", str(directory / "agent.json"), log=directory / "log"):
-        wait_until(lambda: _is_ready(address), what=f"the start of {directory}", ignoring=(OSError,))
+        wait_until(lambda: _is_ready(address), START_S, what=f"the start of {directory}", ignoring=(OSError,))
         with closing(Product(address, dns, is_old=is_old)) as started:
             yield started
 
