@@ -277,7 +277,7 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(500, "required query parameter 'name' not set")
     matches: dict[str, Any] = {}
     result: ReadResult | None = None
-    tables = ["intentions"] if len(names) > 1 else []
+    tables = ["instances", "intentions"] if len(names) > 1 else ["instances"]  # a name may become an instance's ID
     for reference in dict.fromkeys(names):
         await pause()
         name = name_of(await identity_of(ctx, reference), "name")
