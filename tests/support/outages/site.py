@@ -153,8 +153,6 @@ def restore(site: Site) -> None:
     await_writes(site.server)
     flags = ["-foreign"] if site.is_lictor else []
     typed(site.address(server), site.program, "snapshot", "restore", *flags, backup)
-    if not site.is_lictor:  # its agents do not look for a server that has forgotten them
-        site.agent.put(f"/v1/agent/join/127.0.0.1:{site.ports[server]['serf_lan']}")
 
 
 OUTAGES = {election: 3, no_quorum: 3, server_reboot: 1, agent_restart: 1, restore: 1}
