@@ -62,7 +62,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         row = Intention(
             source.name,
             name,
-            id=_new_id(step.index, number),
+            id=_new_id(step, name, number),
             description=source.description,
             source_ns=source.namespace,
             source_type=source.type,
@@ -99,9 +99,10 @@ def delete(step: Step, name: str, cas_index: int | None) -> bool:
     return True
 
 
-def _new_id(index: int, number: int) -> str:
+def _new_id(step: Step, name: str, number: int) -> str:
     """Return an ID that is unique and the same on every replica, because it derives from the log index."""
-    digest = hashlib.blake2b(f"{KIND}/{index}/{number}".encode(), digest_size=16).digest()
+    entry = f"/{name}" if level_of(step.store) >= 8 else ""  # the entries of a batch share their index
+    digest = hashlib.blake2b(f"{KIND}/{step.index}/{number}{entry}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest, version=4))
 
 

@@ -104,3 +104,10 @@ def test_a_row_modified_since_it_was_read_is_not_overwritten(change: object) -> 
     for stale in (0, read_at - 1):
         assert log.refused(_batch(c.BatchChange(change, stale)))[0] == CONFLICT  # type: ignore[arg-type]
     log.do(_batch(c.BatchChange(change, read_at)))  # type: ignore[arg-type]
+
+
+def test_the_intentions_of_two_entries_do_not_replace_each_other() -> None:
+    log = Log()
+    entry = {"Sources": [{"Name": "web", "Action": "deny"}]}
+    log.do(_batch(*(c.BatchChange(c.SetConfigEntry("service-intentions", name, entry)) for name in ("api", "db"))))
+    assert sorted(row.destination_name for row in log.machine.store.intentions.rows.values()) == ["api", "db"]
