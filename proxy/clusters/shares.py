@@ -28,6 +28,8 @@ RATE_NOISE: Final = 0.1
 """Instances whose rates of an outcome differ by less are alike."""
 AT_ONCE_RATE: Final = 0.7
 """An instance responds at once if this fraction of its last few responses came within `AT_ONCE_S`."""
+TCP_AT_ONCE_FRACTION: Final = 0.03
+"""A TCP connection also counts as answered at once if it takes less than this fraction of the usual time."""
 UNCONFIRMED_FACTOR: Final = 8.0
 """A TCP instance may hang if it has this many times the unconfirmed connections of another."""
 DEVIATION_MIN: Final = 0.2
@@ -254,8 +256,17 @@ class Shares:
         self._baseline = min(self._baseline, _upper_median(levels))
         # While an instance gives no useful response at all, the others set a provisional standard.
         current = [level for item, level in zip(near, levels, strict=True) if _responds(item, level)]
-        self._quick_s = latency_s(min(self._baseline, _upper_median(current or levels))) / 2
-        self._quick_level = level_of(min(AT_ONCE_S, self._quick_s))
+        standard_s = latency_s(min(self._baseline, _upper_median(current or levels)))
+        at_once_s = AT_ONCE_S
+        if recent := [item.stats.last_level for item in near if item.is_tcp and _has_recent_response(item)]:
+            # A quick past proves nothing without statuses, and opening and closing a connection take time too.
+            recent_s = latency_s(_upper_median(recent))
+            standard_s = max(standard_s, recent_s)
+            at_once_s = max(AT_ONCE_S, recent_s * TCP_AT_ONCE_FRACTION)
+        for item in near:
+            item.stats.at_once_s = at_once_s
+        self._quick_s = standard_s / 2
+        self._quick_level = level_of(min(at_once_s, self._quick_s))
 
     def _find_credible(self, group: list[Standing]) -> list[Standing]:
         """Mark and return the instances that work, and do not look quickly wrong."""
@@ -268,7 +279,9 @@ class Shares:
         """Whether an instance serves few calls, or responds at once, in under half the time that most ever needed."""
         if stats.served.samples > 0.0 and stats.served.value < served_min:
             return True
-        return stats.at_once.value > AT_ONCE_RATE and min(AT_ONCE_S, latency_s(stats.level.value)) < self._quick_s
+        return (
+            stats.at_once.value > AT_ONCE_RATE and min(stats.at_once_s, latency_s(stats.level.value)) < self._quick_s
+        )
 
     def doubts_receiver(self, source: Standing, target: Standing) -> bool:
         """Whether only the target's last response looked wrong, and the source is typical too.
@@ -348,6 +361,10 @@ def _mark_working(group: list[Standing]) -> None:
 
 def _known_level(item: Standing) -> float:
     return item.stats.level.value if item.stats.level.samples > 1.0 else math.inf
+
+
+def _has_recent_response(item: Standing) -> bool:
+    return item.is_working and item.stats.level.samples > 1.0
 
 
 def _responds(item: Standing, level: float) -> bool:
