@@ -15,6 +15,7 @@ from cli.api.connection import VARIABLES
 from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.reference.consul import consul_page
 from cli.reference.entries import entries_page
+from cli.reference.envoy import differences_page
 from cli.reference.filters import filters_page
 from cli.reference.new_defaults import new_defaults_page
 from cli.reference.settings import schema_text, settings_page
@@ -228,6 +229,7 @@ PAGES = {
     "cluster.schema.json": schema_text,
     "findings.md": codes_page,
     "config-entries.md": entries_page,
+    "envoy-differences.md": differences_page,
     "filters.md": filters_page,
     "new-defaults.md": new_defaults_page,
 }

@@ -30,6 +30,7 @@ from node.backend.protocol.external_rpcs import (
 )
 from node.backend.selection.external_checks import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.config.agent_options import AgentOptions
+from node.config.definitions.probe_fields import PROBE_KEYS
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.config.input.consul_json import BadJson, convert
 from node.errors import NodeError
@@ -43,12 +44,6 @@ RETRY_S = 1.0
 OUTPUT_WRITE_INTERVAL_S = 60.0
 DEFAULT_INTERVAL_S = 30.0
 """The default check interval, as in consul-esm."""
-_FIELDS = (
-    "HTTP", "Header", "Method", "Body", "DisableRedirects", "TLSServerName", "TLSSkipVerify", "TCP", "TCPUseTLS",
-    "UDP", "GRPC", "GRPCUseTLS", "H2PING", "H2PINGUseTLS", "Interval", "Timeout", "DeregisterCriticalServiceAfter",
-    "OutputMaxSize", "SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical",
-)  # fmt: skip
-"""The definition fields that an agent uses. Script checks are never run for external nodes."""
 
 
 def external_check_capabilities(options: AgentOptions) -> str:
@@ -65,7 +60,7 @@ def external_check_capabilities(options: AgentOptions) -> str:
 
 def definition_of(check: Check) -> CheckDefinition:
     """Return the definition of a catalog check. Raises BadJson."""
-    fields: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
+    fields: dict[str, Any] = {name: check.definition[name] for name in PROBE_KEYS if name in check.definition}
     # H2PINGUseTLS defaults to true for an agent's own checks, but to false in Consul's catalog.
     fields.setdefault("H2PINGUseTLS", False)
     definition = convert(fields, CheckDefinition)

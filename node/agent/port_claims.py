@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from raftstate.model.proxy.local_sidecars import PortClaim
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.rows.catalog import ServiceInstance
 
 Ranks = dict[str, int]
@@ -20,7 +20,8 @@ def claims_of(row: ServiceInstance, *, is_job: bool = False) -> list[PortClaim]:
     if (proxy := row.proxy) is None:
         return []
     owner = proxy.destination_service_id, proxy.destination_service_name
-    is_mapped = {"bind_address", "bind_port"} & settings_of(proxy.config).keys()
+    settings = resolve_settings(proxy.config)
+    is_mapped = settings.bind_address or settings.bind_port
     claims = [] if is_mapped else [PortClaim(row.address, row.port, *owner)]
     claims += (PortClaim.for_upstream(item, *owner, is_job=is_job) for item in proxy.upstreams)
     return [claim for claim in claims if claim.port]

@@ -83,7 +83,7 @@ class AgentOptions(msgspec.Struct):
 
         It is ``::``, which includes IPv4, if only the WAN address is IPv6.
         """
-        needs_ipv6 = HAS_IPV6 and ":" in self.wan_address and listen_address({}, "", self.address) == "0.0.0.0"
+        needs_ipv6 = HAS_IPV6 and ":" in self.wan_address and listen_address("", "", self.address) == "0.0.0.0"
         return "::" if needs_ipv6 else self.address
 
     def translates(self, datacenter: str) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from proxy.admission.call import Call, LiveCalls
 from proxy.admission.connection_faults import ConnectionFaults
+from proxy.admission.denied_http import DeniedConnections
 from proxy.admission.external_call import ExternalHttpCall
 from proxy.admission.external_http import ExternalHttp
 from proxy.admission.http import AppHttp
@@ -28,6 +29,7 @@ from proxy.mux.core import MuxStream
 from proxy.mux.probes import APP_ACCEPT_S, probed_service
 from proxy.mux.session import MuxSession
 from proxy.telemetry.metrics import Metrics
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.rows.ports import port_reference, split_port_reference
 from raftstate.model.values.identity import Identity
 
@@ -51,6 +53,7 @@ class InboundCalls:
         """For the default port of an app with named ports: the calls to each, by lowercase `port_reference`."""
         self.open_port: Callable[[str], None] | None = None
         """For a pod: adds the port in a `port_reference` to ``ports``, if it may be served."""
+        self._denied = DeniedConnections(service)
         self._faults = ConnectionFaults(config, self.live)
         self._config = config
         self._mode = config.mode
@@ -157,6 +160,17 @@ class InboundCalls:
             return
         stream.refuse(frames.NORMAL, service.diagnose(identity.name))
 
+    def deny_requests(self, channel: SocketChannel, identity: Identity) -> bool:
+        """Take a connection that has negotiated HTTP, if intentions deny it. Return whether they do."""
+        me = self._config.self
+        if me is None or me.protocol not in HTTP_PROTOCOLS or self.service.authorizer.audits(identity):
+            return False
+        rejection = self._check(identity, "")
+        if rejection is None or rejection[0] != frames.DENIED:
+            return False
+        self._denied.serve(channel, identity)
+        return True
+
     def admit_connection(self, channel: SocketChannel, identity: Identity, certificate_sha256: str) -> Call | None:
         """Admit a TLS connection without mux, or close it and return None."""
         if self._check_and_record(identity, "") is not None:
@@ -211,7 +225,7 @@ class InboundCalls:
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
         if unavailable := self.service.cluster.unavailable():
             return frames.APP_DOWN, unavailable, None
-        limit = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
+        limit = min(CALLS_MAX, self.service.settings.max_inbound_connections or CALLS_MAX)
         if len(self.live.all) >= limit:
             return frames.TOO_MANY, f"the limit of {limit:g} active calls is reached (MaxInboundConnections)", None
         decision = self.service.authorizer.authorize(identity)
@@ -250,6 +264,7 @@ class InboundCalls:
 
         On an HTTP connection each request in flight is authorized separately, and the allowed ones continue.
         """
+        self._denied.recheck()
         sources: set[tuple[str, str]] = set()
         mode_changed, self._mode = self._mode != self._config.mode, self._config.mode
         for call in list(self.live.all):

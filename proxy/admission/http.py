@@ -52,6 +52,14 @@ class AppHttp:
 
         self._detect(client, on_detected, app)
 
+    def serve_without_app(self, client: AppClient) -> None:
+        """Serve a client whose requests will all get local replies."""
+
+        def on_detected(http2: bool) -> None:
+            (AppHttp2Connection if http2 else AppHttp1Connection)(self.manager, client)
+
+        self._detect(client, on_detected)
+
     def _detect(self, client: Client, on_detected: Callable[[bool], None], app: Channel | None = None) -> None:
         """Detect whether the client speaks HTTP/2, and call ``on_detected`` with the result.
 

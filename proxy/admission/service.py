@@ -36,6 +36,7 @@ from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.settings import ProxySettings
 from raftstate.model.proxy.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
@@ -71,6 +72,8 @@ class AppService:
         self.router_of: Callable[[str], Router | None] | None = None
         self.existing_http: AppHttp | None = None
         """The same object as :attr:`http`, but None until that property is first used."""
+        self._settings = ProxySettings()
+        self._settings_source: object = None
         self._config = config
         self._metrics = metrics
 
@@ -90,23 +93,24 @@ class AppService:
         me = self._config.self
         return me is not None and bool(me.external_authz) and me.protocol in HTTP_PROTOCOLS
 
-    def setting(self, name: str, default: float) -> float:
-        """Return a positive number from the registration or service-defaults, else the default."""
+    @property
+    def settings(self) -> ProxySettings:
+        """The proxy's settings, which are resolved again only after a change."""
         me = self._config.self
-        value = me.config.get(name) if me is not None else None
-        if value is None:  # by far the most frequent case
-            return default
-        return value if isinstance(value, int | float) and value > 0 else default
+        if me is not self._settings_source and me is not None:
+            self._settings_source = me
+            self._settings = me.settings
+        return self._settings
 
     @property
     def connect_timeout_s(self) -> float:
         """How long the app may take to accept a connection; Consul's ``LocalConnectTimeoutMs``."""
-        return self.setting("local_connect_timeout_ms", APP_CONNECT_TIMEOUT_S * 1000) / 1000
+        return self.settings.local_connect_timeout_ms / 1000 or APP_CONNECT_TIMEOUT_S
 
     @property
     def request_timeout_s(self) -> float:
         """How long the app may take to respond, or 0 for no limit; Consul's ``LocalRequestTimeoutMs``."""
-        return self.setting("local_request_timeout_ms", 0.0) / 1000
+        return self.settings.local_request_timeout_ms / 1000
 
     async def connect(self, cluster: ServiceCluster, stats: PairStats, peer: Channel) -> AppChannel:
         """Return a connection to ``cluster`` whose data goes to ``peer``, without a time limit. Raises OSError."""

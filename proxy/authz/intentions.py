@@ -17,7 +17,7 @@ from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.key_refresh import KeyWait
 from proxy.authz.other_spellings import OtherSpellings, Side, has_capitals, restricted
-from proxy.authz.permission import CompiledPermission, compile_permission
+from proxy.authz.permission import CompiledPermission, compile_permission, matches_on_path
 from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.message.local_reply import LocalReply
@@ -411,7 +411,7 @@ def _compile(intention: Intention) -> _Rule:
         return _Rule(connection, connection, (), connection, connection, connection, connection, connection)
 
     matches = [permission.http for permission in intention.permissions]
-    by_path = any(match.path_exact or match.path_prefix or match.path_regex for match in matches)
+    by_path = any(map(matches_on_path, matches))
 
     def decision(
         allowed: bool, outcome: str, prefix: str = "", ambiguous: bool = False, by_deny: bool = False

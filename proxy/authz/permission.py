@@ -8,11 +8,13 @@ Source: ``Permissions`` of Consul's service-intentions configuration entry. Wher
 - With ``invert``, an absent header does not match an ``allow``, as in Consul, but it does match a ``deny``. This
   also fails closed.
 - ``path_prefix`` is a plain string prefix, as in Consul: ``/admin`` covers ``/administrator``.
+- ``path_regex`` matches the decoded path. If it contains a ``%``, it may also match the encoded one.
 - An ``allow`` covers a CONNECT only if it lists that method, because permissions cannot inspect the tunnel.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -23,6 +25,8 @@ from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, 
 from raftstate.model.rows.jwt import JwtRequirement
 
 Condition = Callable[[Request], bool]
+_REGEX_TOKEN = re.compile(r"\\[^%]|\[(?:\\.|[^\]\\])*\]|%[0-9a-fA-F]{2}")
+"""An escaped character, a character class, or a percent-escape."""
 
 
 class InvalidPermission(ValueError):
@@ -102,14 +106,14 @@ def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
     if len(set_fields) > 1:
         raise InvalidPermission(f"only one of {', '.join(set_fields)} can be set")
     if http.path_exact:
-        exact = http.path_exact if http.path_exact == "*" else _decode_rule_path(http.path_exact)
+        exact = http.path_exact if http.path_exact == "*" else decode_rule_path(http.path_exact)
         if match_all or ";" in exact:
             return lambda request: request.path == exact
         return lambda request: request.path == exact or request.bare_path == exact
     if http.path_prefix == "/":
         return lambda request: request.path.startswith("/")
     if http.path_prefix:
-        prefix = _decode_rule_path(http.path_prefix)
+        prefix = decode_rule_path(http.path_prefix)
         if ";" in prefix:
             return lambda request: request.path.startswith(prefix)
         if match_all:
@@ -117,17 +121,38 @@ def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
                 request.path.startswith(prefix) and (not request.bare_path or request.bare_path.startswith(prefix))
             )
         return lambda request: request.path.startswith(prefix) or request.bare_path.startswith(prefix)
-    if http.path_regex:
-        fullmatch = full_match(http.path_regex)
-        if ";" in http.path_regex:
-            return lambda request: fullmatch(request.path)
-        if match_all:
-            return lambda request: fullmatch(request.path) and (not request.bare_path or fullmatch(request.bare_path))
-        return lambda request: fullmatch(request.path) or (bool(request.bare_path) and fullmatch(request.bare_path))
-    return None
+    if not http.path_regex:
+        return None
+    decoded = _regex_condition(http.path_regex, match_all=match_all)
+    if "%" not in http.path_regex:
+        return decoded
+    fullmatch = full_match(with_normalized_escapes(http.path_regex))
+    forms = 1 if ";" in http.path_regex else 2
+    combine = all if match_all else any
+    return lambda request: decoded(request) or combine(map(fullmatch, request.encoded_paths()[:forms]))
 
 
-def _decode_rule_path(path: str) -> str:
+def _regex_condition(regex: str, *, match_all: bool) -> Condition:
+    fullmatch = full_match(regex)
+    if ";" in regex:
+        return lambda request: fullmatch(request.path)
+    if match_all:
+        return lambda request: fullmatch(request.path) and (not request.bare_path or fullmatch(request.bare_path))
+    return lambda request: fullmatch(request.path) or (bool(request.bare_path) and fullmatch(request.bare_path))
+
+
+def with_normalized_escapes(regex: str) -> str:
+    """Return a regex with its percent-escapes in upper case, as they are in a normalized path."""
+    return _REGEX_TOKEN.sub(lambda token: token[0].upper() if token[0][0] == "%" else token[0], regex)
+
+
+def matches_on_path(http: HTTPMatch) -> bool:
+    """Whether a permission depends on the path, which must then be normalized."""
+    by_header = any(match.name.lower() == ":path" for match in http.header)
+    return by_header or bool(http.path_exact or http.path_prefix or http.path_regex)
+
+
+def decode_rule_path(path: str) -> str:
     """Decode a rule's path in the same way as request paths."""
     escaped = "".join(c if " " < c < "\x7f" else "".join(f"%{byte:02X}" for byte in c.encode()) for c in path)
     try:
@@ -165,7 +190,7 @@ def _header_condition(match: HeaderMatch, *, match_all: bool, allow: bool) -> Co
     test = value_test(match)
     combine = all if match_all else any
     # Split comma-separated values only if a matching element would restrict access.
-    by_element = match_all is invert
+    by_element = match_all is invert and name != b":path"
 
     def condition(request: Request) -> bool:
         values = request.values(name)

@@ -24,10 +24,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import Any, Final
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 from mypy_extensions import i64
 
+from proxy.matching.header_lookup import header_values
+from proxy.matching.method_override import overriding_methods
 from proxy.matching.path_interpretations import TooManyInterpretations, decoded_path_interpretations, escapes_prefix
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 from proxy.message.octets import ALPHANUMERIC, octet_set
@@ -50,6 +52,7 @@ _ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
 _ESCAPED_SLASH = re.compile(r"%(?:2[fF]|5[cC])")
 _DOUBLE_ESCAPED = re.compile(r"%(?:2[eEfF]|5[cC])")
 _PARAMETERS = re.compile(r";[^/]*")
+_ENCODED_PARAMETERS = re.compile(r"(?:;|%3B)[^/]*")
 _SLASHES = re.compile(r"/{2,}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _UNRESERVED = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
@@ -152,6 +155,7 @@ class Request:
         self._other_paths: tuple[str, ...] = ()
         self._matched: str | None = None
         self._bare = ""
+        self._encoded = ""
         self._normalized = target
         self._ambiguity = ""
 
@@ -179,6 +183,7 @@ class Request:
         settings = self.normalization
         if settings is not None and settings.disabled:
             self._matched = _decode_only(path)
+            self._encoded = path
             return
         if settings is not None and settings.escaped_slashes == KEEP_UNCHANGED and _ESCAPED_SLASH.search(path):
             self._parse_all_interpretations(path)
@@ -188,6 +193,7 @@ class Request:
         except AmbiguousPath as error:
             self._matched, self._ambiguity = "", str(error)
         else:
+            self._encoded = encoded
             self._normalized = encoded + mark + query
             if ";" in self._matched:
                 self._bare = _SLASHES.sub("/", _PARAMETERS.sub("", self._matched))
@@ -203,6 +209,7 @@ class Request:
             self._ambiguity = str(error)
         else:
             self._matched = _decode_only(path)
+            self._encoded = path
 
     def interpreted_as(self, method: str, path: str | None = None) -> Request:
         """Return a copy of the request with another method. ``path``, if given, is used as the decoded path."""
@@ -255,5 +262,20 @@ class Request:
         return self._normalized
 
     def values(self, name: bytes) -> list[bytes]:
-        """Return all values of a header. ``_`` is treated as ``-``, as CGI-style servers do."""
-        return self.headers.values_folded(name)
+        """Return all values of a header. ``_`` is treated as ``-``, as CGI-style servers do.
+
+        ``:method`` and ``:path`` have a value for each way in which an app may read them.
+        """
+        values = header_values(name, self.method, self.target, self.headers, fold=True)
+        if name == b":method":
+            values += [item.encode() for item in overriding_methods(self.method, self.headers)]
+        elif name == b":path":
+            _, mark, query = self.target.partition("?")
+            values = [(path + mark + query).encode("latin-1", "replace") for path in self.encoded_paths()]
+        return values
+
+    def encoded_paths(self) -> list[str]:
+        """Return :attr:`path` with its percent-escapes, and then the same without segment parameters."""
+        path = self.path
+        encoded = self._encoded or quote(path, safe="/!$&'()*+,;=:@")
+        return [encoded, _SLASHES.sub("/", _ENCODED_PARAMETERS.sub("", encoded)) if self._bare else encoded]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from proxy.message.local_reply import FAILURES_TO_EJECT
 from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 
 LEAST_REQUEST: Final = "least_request"
@@ -30,7 +31,7 @@ class BalancerOptions(NamedTuple):
     max_ejection_s: float = 30.0
     passive_health_check: bool = False
     """Passive health checking: a 5xx response counts as a failure, and only a non-5xx response as a success."""
-    server_errors_to_eject: int = 5
+    server_errors_to_eject: int = FAILURES_TO_EJECT
     """Consecutive 5xx responses that eject an instance, unless ``passive_health_check`` is set. 0 disables this."""
     enforced_share: float = 1.0
     """Share of the triggered ejections that are enforced."""

@@ -9,9 +9,10 @@ from typing import Final
 from proxy.clusters.balancer_options import PEAK_EWMA, BalancerOptions
 from proxy.clusters.instances import Instance, InstanceList
 from proxy.clusters.shares import Shares
+from proxy.message.local_reply import FAILURES_TO_EJECT
 
 AVOID_S: Final = 1.0
-TIMEOUTS_TO_EJECT: Final = 5
+TIMEOUTS_TO_EJECT: Final = FAILURES_TO_EJECT
 """Consecutive requests without a response after which an instance is ejected."""
 FAILING_RATE: Final = 0.25
 """An instance cannot replace another if this fraction of its calls fail, or its last two have."""

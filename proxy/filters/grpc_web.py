@@ -125,7 +125,7 @@ class GrpcWebFilter(Filter):
         headers = response.headers.without(_REPLACED).plus(headers_of([(b"content-type", media_type + encoding)]))
         # A trailers-only response has its status in the headers, which a cross-origin script must be able to read.
         response.headers = headers.plus(_EXPOSED) if exchange.headers.first(b"origin") is not None else headers
-        if response.status not in (204, 304):
+        if response.status not in (101, 204, 304):
             exchange.response_transform = TextResponse() if media_type == _TEXT else BinaryResponse()
 
 

@@ -10,7 +10,7 @@ from proxy.http.client import Client
 from proxy.http.route import RouteSettings
 from proxy.http.timeouts import Timeouts
 from proxy.message.head import NO_REQUEST, RequestHead, RequestView
-from proxy.message.headers import NO_HEADERS
+from proxy.message.headers import NO_HEADERS, Headers, headers_of
 from proxy.message.local_reply import APP, LocalReply
 from proxy.telemetry.tracing import RequestTrace
 from raftstate.model.proxy.sidecar import Key
@@ -112,9 +112,17 @@ class Exchange(RequestView):
         self.scheme = head.scheme
         self.upgrade = head.upgrade
 
+    def forwarded_headers(self) -> Headers:
+        """Return the headers with those of an upgrade, which the codec keeps apart and forwards too."""
+        if len(self.upgrade) == 0:
+            return self.headers
+        return self.headers.plus(headers_of([(b"connection", b"upgrade"), (b"upgrade", self.upgrade)]))
+
     def request(self) -> Request:
         """Return the request for policy checks: :attr:`verified` if set, otherwise the request as edited so far."""
-        return self.verified_request or Request(self.method_name, self.target.decode("latin-1"), self.headers)
+        return self.verified_request or Request(
+            self.method_name, self.target.decode("latin-1"), self.forwarded_headers()
+        )
 
     def service_name(self, default: str) -> str:
         """Return the service that the request is routed to, for messages; ``default`` if it has no route."""

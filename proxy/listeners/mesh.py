@@ -119,7 +119,7 @@ class MeshListener:
 
     @property
     def _handshake_timeout_s(self) -> float:
-        return self._inbound.service.setting("handshake_timeout_ms", HANDSHAKE_TIMEOUT_S * 1000) / 1000
+        return self._inbound.service.settings.handshake_timeout_ms / 1000 or HANDSHAKE_TIMEOUT_S
 
     async def _handshake(self, fd: int, peername: tuple[Any, ...]) -> None:
         address = f"{peername[0]}:{peername[1]}"
@@ -164,6 +164,9 @@ class MeshListener:
             self._start_session(caller, handshake, address)
         elif not caller.lost:
             self.callers[caller] = handshake
+            if handshake.alpn and self._inbound.deny_requests(caller, handshake.identity):
+                caller.start_forwarding()
+                return
             caller.call = self._inbound.admit_connection(caller, handshake.identity, handshake.sha256)
             if caller.call is not None:
                 caller.start_forwarding()

@@ -12,7 +12,7 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import bind
 from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
-from raftstate.model.proxy.sidecar import SidecarSelf, settings_of
+from raftstate.model.proxy.sidecar import SidecarSelf
 from raftstate.model.values.address import host_port, is_ip
 
 log = logging.getLogger("lictor.proxy")
@@ -74,8 +74,7 @@ class MeshPort:
             return
         if (host := me.public_address) != self._host_address:
             self._host_address = host if is_ip(host) and not _is_foreign(host) else ""
-        bind_port = settings_of(me.config).get("bind_port")
-        address = me.listen_address, bind_port if isinstance(bind_port, int) and bind_port else me.public_port
+        address = me.listen_address, me.bind_port
         before, self._registered = self._registered, address
         if before in (None, address):  # the first registration names the bound address, perhaps spelled differently
             return

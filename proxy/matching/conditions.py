@@ -1,7 +1,7 @@
 """The match conditions of a route, and their evaluation. Pure.
 
 A repeated header matches a condition if any of its values does, and an inverted condition if none does. For an
-inverted condition, a missing header counts as empty. This is the same as in Envoy.
+inverted condition, a missing header counts as empty. Query parameters are decoded.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ from collections.abc import Callable
 from typing import Final
 from urllib.parse import parse_qsl
 
+from proxy.matching.header_lookup import header_values
 from proxy.matching.patterns import full_match, value_test
 from proxy.message.head import RequestView
-from proxy.message.headers import folded
 from raftstate.model.proxy.plan import Match, QueryCondition
 from raftstate.model.rows.intention import HeaderMatch
 
 log = logging.getLogger("lictor.proxy.outbound")
 
+PARAMETERS_MAX: Final = 256
 EVERY_VALUE: Final = 0
 FIRST_VALUE: Final = 1
 LAST_VALUE: Final = 2
@@ -32,10 +33,10 @@ class DecodedRequest:
     """A request in the form that conditions match."""
 
     def __init__(self, view: RequestView) -> None:
-        path, _, self.query = view.target.partition(b"?")
+        path, self._mark, self.query = view.target.partition(b"?")
         self.path = path.decode("latin-1")
         self.method = view.method.decode("latin-1")
-        self.headers = view.headers
+        self.headers = view.forwarded_headers()
         self._query: dict[str, str] | None = None
         self._repeated_headers = EVERY_VALUE
 
@@ -45,15 +46,17 @@ class DecodedRequest:
         ``repeated_headers`` is ``EVERY_VALUE``, ``FIRST_VALUE`` or ``LAST_VALUE``. If ``query`` is None, the original
         query parameters are used.
         """
-        other = DecodedRequest(RequestView(self.method.encode("latin-1"), b"?" + self.query, self.headers))
+        other = DecodedRequest(RequestView(self.method.encode("latin-1"), self._mark + self.query, self.headers))
         other.path, other._repeated_headers, other._query = path, repeated_headers, query
         return other
 
     def values(self, name: bytes) -> list[bytes]:
         """Return the values of a header that conditions are matched against."""
-        if self._repeated_headers == EVERY_VALUE:
-            return self.headers.values(name)
-        values = self.headers.values_folded(folded(name))
+        target = self.path + (self._mark + self.query).decode("latin-1") if name == b":path" else ""
+        is_literal = self._repeated_headers == EVERY_VALUE
+        values = header_values(name, self.method, target, self.headers, fold=not is_literal)
+        if is_literal:
+            return values
         return values[:1] if self._repeated_headers == FIRST_VALUE else values[-1:]
 
     def parameter(self, name: str) -> str | None:
@@ -67,7 +70,7 @@ def parameters(query: bytes) -> dict[str, str]:
     """Return the first value of each query parameter; empty if there are too many parameters."""
     first_values: dict[str, str] = {}
     try:
-        pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=256)
+        pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=PARAMETERS_MAX)
     except ValueError:
         return first_values
     for name, value in pairs:

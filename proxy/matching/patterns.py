@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from proxy.matching.header_lookup import with_protocol_case
 from raftstate.model.rows.intention import HeaderMatch
 from raftstate.model.values.regex import compile_regex
 
@@ -19,6 +20,7 @@ def full_match(pattern: str, *, fold: bool = False) -> Callable[[str | bytes], b
 
 def value_test(match: HeaderMatch) -> Callable[[bytes], bool]:
     """Return the test of a header value for any condition other than ``present``. Raises ValueError."""
+    match = with_protocol_case(match)
     test = _plain_test(match)
     return (lambda value: test(value.lower())) if match.ignore_case else test
 

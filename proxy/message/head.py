@@ -30,6 +30,10 @@ class RequestView:
         self.headers = headers
         """Includes ``Host``, which stands for HTTP/2's ``:authority``."""
 
+    def forwarded_headers(self) -> Headers:
+        """Return the headers that rules match on."""
+        return self.headers
+
     @property
     def method_name(self) -> str:
         """The method as text."""

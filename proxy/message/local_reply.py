@@ -76,10 +76,20 @@ STREAM_TIMEOUT: Final = Reason("stream-timeout", TIMEOUT)
 IDLE_STREAM: Final = Reason("idle-stream", TIMEOUT)
 """The same, but the stream had been idle for so long that it was probably no longer in use."""
 
+APP_FAILURES: Final[dict[Reason, tuple[str, ...]]] = {
+    UPSTREAM_UNAVAILABLE: ("UH", "UF"),  # it does not accept the connection
+    UPSTREAM_FAILED: ("UC", "UR", "UPE"),  # it closes the connection, resets the stream, or does not speak HTTP
+    UPSTREAM_TIMEOUT: ("UT",),  # it exceeds LocalRequestTimeoutMs
+}
+"""The replies by which a sidecar reports that its instance has failed: the built-in proxy's reasons, with Envoy's
+response flags. Callers of both kinds always count them against the instance."""
+FAILURES_TO_EJECT: Final = 5
+"""Both proxies eject an instance after this many of those in a row."""
+
 ENVOY_OVERLOADED: Final = headers_of([(b"x-envoy-overloaded", b"true")])
 """Marks a reply that is due to a concurrency limit, as Envoy does."""
 APP_DOWN_HEADER: Final = "x-lictor-app-down"
-"""Tells a calling Envoy that a 502 or 503 comes from the sidecar of a dead application, not from the application."""
+"""Tells a calling Envoy that a response is one of `APP_FAILURES`, and not the application's own."""
 _APP_IS_DOWN: Final = headers_of([(APP_DOWN_HEADER.encode(), b"true")])
 _JSON: Final = headers_of([(b"content-type", b"application/json")])
 
@@ -111,7 +121,7 @@ class LocalReply:
 
     def marked_for_envoy(self) -> LocalReply:
         """Return the reply with `APP_DOWN_HEADER`, if it says that the local application has failed."""
-        if self.reason is not UPSTREAM_UNAVAILABLE and self.reason is not UPSTREAM_FAILED:
+        if self.reason not in APP_FAILURES:
             return self
         return LocalReply(self.status, self.reason, self.message, self.headers.plus(_APP_IS_DOWN), self.body)
 

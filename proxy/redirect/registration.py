@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftstate.model.proxy.sidecar import settings_of
-from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT, DNS_PORT_KEY, TRANSPARENT
+from raftstate.model.proxy.settings import resolve_settings, settings_of
+from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT, TRANSPARENT
 
 _METRICS_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
 
@@ -35,6 +35,7 @@ def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_ports: Ite
     config: dict[str, Any] = {}
     for source in reversed(sources):
         config |= settings_of(source.get("Config"))
+    settings = resolve_settings(config)
     plaintext = [
         *(path.get("ListenerPort") for path in first("Expose", "Paths") or ()),
         *(str(config.get(name, "")).rpartition(":")[2] for name in _METRICS_SETTINGS),
@@ -44,9 +45,9 @@ def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_ports: Ite
         *(item["Port"] for item in row["Proxy"].get("LocalServicePorts") or ()),
     )
     return SidecarPorts(
-        inbound=_port(config.get("bind_port")) or _port(row.get("Port")),
+        inbound=settings.bind_port or _port(row.get("Port")),
         outbound=_port(first("TransparentProxy", "OutboundListenerPort")) or DEFAULT_OUTBOUND_PORT,
-        dns=_port(config.get(DNS_PORT_KEY)),
+        dns=settings.transparent_dns_port,
         app=tuple(sorted(set(map(_port, (*local_ports, *app_ports))) - {0})),
         plaintext=tuple(filter(None, map(_port, plaintext))),
         is_transparent=next(filter(None, (source.get("Mode") for source in sources)), "") == TRANSPARENT,

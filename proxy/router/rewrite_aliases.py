@@ -28,7 +28,9 @@ def aliases_by_method(
     paths: set[frozenset[str]] = set()
     for count in range(1, len(rewrites) + 1):
         applied = rewrites[:count]
-        rewritten = DecodedRequest(RequestView(view.method, rewrite_target(view.target, applied), view.headers))
+        rewritten = DecodedRequest(
+            RequestView(view.method, rewrite_target(view.target, applied), view.forwarded_headers())
+        )
         for spellings in interpretations_as(sent.method, rewritten, by_headers_or_query=False):
             paths.add(frozenset(regular_path(item.path, applied) for item in spellings) - {""})
     paths -= {frozenset(), frozenset({sent.path})}

@@ -10,6 +10,7 @@ Envoy's behavior as Consul configures it.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import is_regular, rewrite_target
+from proxy.http.route import HeaderEdit, PrefixRewrite
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
@@ -29,7 +31,7 @@ from proxy.router.rewrite_aliases import aliases_by_method, only_adds_slash
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
-from raftstate.model.proxy.plan import Backend, Plan, Route, RouterNode
+from raftstate.model.proxy.plan import Backend, Plan, Route, RouterNode, Split
 from raftstate.model.proxy.route_traffic import NO_ROUTE
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.listener_name import is_listener
@@ -214,7 +216,7 @@ class Routing:
         if len(overrides) > OVERRIDES_MAX or own_match is None:
             return len(overrides) <= OVERRIDES_MAX
         for method in self._other_methods(request):
-            other_view = RequestView(method.encode("latin-1", "replace"), view.target, view.headers)
+            other_view = RequestView(method.encode("latin-1", "replace"), view.target, request.headers)
             other_match = self._index.find(DecodedRequest(other_view))
             if method in overrides and (other_match is None or not _services(own_match) <= _services(other_match)):
                 return False
@@ -315,7 +317,9 @@ class Routing:
     def _as_forwarded(self, view: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
         route = self._route(match, backend, None, self._nodes.splitter(self._catch_all_node()).destinations[0])
-        headers = view.headers.with_host(route.host_rewrite) if route.host_rewrite else view.headers
+        headers = view.forwarded_headers()
+        if route.host_rewrite:
+            headers = headers.with_host(route.host_rewrite)
         for edit in route.request_edits:
             headers = edit.apply(headers)
         try:
@@ -361,3 +365,18 @@ def route_of(plan: Plan, view: RequestView | None) -> Route | None:
     """Return the route of a request, or of a TCP connection if ``view`` is None; None if the plan has no router."""
     start = plan.nodes.get(plan.start)
     return CompiledRouter(start).match(view) if isinstance(start, RouterNode) and start.routes else None
+
+
+def as_routed(view: RequestView, route: Route | None, split: Split | None) -> RequestView:
+    """Return a request as its destination gets it from a route and a split."""
+    routed = RequestView(view.method, view.target, view.headers)
+    if route is not None:
+        routed.headers = HeaderEdit(route.request_headers).apply(routed.headers)
+    if split is not None:
+        routed.headers = HeaderEdit(split.request_headers).apply(routed.headers)
+    if route is not None and route.prefix_rewrite:
+        with suppress(BadRequest):  # the caller's proxy rejects it
+            routed.target = rewrite_target(
+                view.target, (PrefixRewrite(route.match.path_prefix, route.prefix_rewrite),)
+            )
+    return routed

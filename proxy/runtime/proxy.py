@@ -162,7 +162,7 @@ class Proxy:
             mesh.prove_certificate()
         if sections.SELF in changed and config.self is not None:
             mesh.port.update_address(config.self)
-            timeout_ms = self._inbound.service.setting("peer_timeout_ms", PEER_TIMEOUT_S * 1000)
+            timeout_ms = self._inbound.service.settings.peer_timeout_ms or PEER_TIMEOUT_S * 1000
             self.context.poller.peer_timeout_s = max(timeout_ms / 1000, _TICK_S)
             if self.context.telemetry.follow_configuration():
                 self._observe()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -17,7 +18,6 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
-from raftstate.model.proxy.protocol import default_protocol
 
 if TYPE_CHECKING:
     from node.api.client.results import PairTraffic
@@ -210,8 +210,7 @@ def show(args: Args) -> None:
         })  # fmt: skip
         return
     count = len(instances)
-    proxy_defaults = api.config.entry("proxy-defaults", "global").find()
-    protocol = default_protocol(entry, proxy_defaults) or "tcp (none is declared)"
+    protocol = _protocols(api, name, entry)
     echo(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
     for line, colour in problem_lines(problems):
         echo(Styled(line, colour) if colour else line)
@@ -223,6 +222,16 @@ def show(args: Args) -> None:
         echo(f"\n{title}" + ("" if rows else ": none observed"))
         if rows:
             print_table(_TRAFFIC_COLUMNS, rows)
+
+
+def _protocols(api: Api, name: str, defaults: Mapping[str, Any]) -> str:
+    """Return a service's protocol. Its sidecars' registrations can override the entries."""
+    from raftstate.model.proxy.settings import resolve_settings  # the other commands start faster without msgspec
+
+    proxy_defaults = api.config.entry("proxy-defaults", "global").find()
+    configs = [(row["Service"].get("Proxy") or {}).get("Config") for row in api.health.proxies(name).rows()]
+    protocols = {resolve_settings(config, defaults, proxy_defaults).protocol for config in configs or [None]}
+    return " and ".join(sorted(protocol or "tcp (none is declared)" for protocol in protocols))
 
 
 def _row(name: str, pair: PairTraffic) -> tuple[object, ...]:

@@ -27,7 +27,7 @@ from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.registered import fetch_registration, preserved_fields
 from node.processes.sidecar.startup import Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_ip
 

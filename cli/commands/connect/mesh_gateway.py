@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.commands.connect.gateway_bootstrap import BIND_ADDRESSES, NO_DEFAULT_BIND, configured_binds
 from cli.errors import CliError, UsageError
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.rows.mesh_gateway import DEFAULT_PORT, HostPort
 from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address
 
@@ -94,9 +95,10 @@ def listen_addresses(row: AgentServiceRow, node_address: str) -> tuple[HostPort,
     config = {name.replace("envoy_mesh_gateway_", "envoy_gateway_"): value for name, value in config.items()}
     addresses = [(host, number or port) for host, number in configured_binds(row["ID"], config)]
     if not config.get(NO_DEFAULT_BIND):
-        default = listen_address(config, row["Address"], node_address)
+        bind_address = resolve_settings(config).bind_address
+        default = listen_address(bind_address, row["Address"], node_address)
         wan = str(((row.get("TaggedAddresses") or {}).get("wan") or {}).get("Address") or "")
-        needs_ipv6 = default == "0.0.0.0" and ":" in wan and not config.get("bind_address")
+        needs_ipv6 = default == "0.0.0.0" and ":" in wan and not bind_address
         addresses.append(("::" if needs_ipv6 else default, port))  # "::" includes IPv4
     if config.get(BIND_TAGGED):
         addresses += [(item["Address"], item["Port"] or port) for item in (row.get("TaggedAddresses") or {}).values()]

@@ -10,7 +10,8 @@ from typing import Any
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import resolve_token
-from cli.commands.apply.route_warnings import warn_of_routing_differences
+from cli.commands.apply.route_warnings import changed_meanings, warn_of_routing_differences
+from cli.commands.from_consul.default_policy import may_allow_by_default
 from cli.commands.from_consul.scope import (
     require_distinct,
     require_same_datacenter,
@@ -105,6 +106,8 @@ def run(args: Args) -> int:
     skipped = read_unsupported(old)
     result = Importer(old, new, prune=args.boolean("prune"), dry_run=args.boolean("dry-run")).run(shows_progress=True)
     warn_of_routing_differences(result.source.rows)
+    for text in changed_meanings(result.source.rows, default_allow=may_allow_by_default(old)):
+        note(f"Note: {one_line(text)}")
     skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
         print_json(_json(result.changes, skipped, applied=not args.boolean("dry-run")))

@@ -8,7 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
-from cli.commands.apply.route_warnings import warn_of_routing_differences
+from cli.commands.apply.route_warnings import changed_meanings, warn_of_routing_differences
+from cli.commands.from_consul.default_policy import acl_policy, intention_policy, may_allow_by_default
 from cli.commands.migrate.envoy_settings import entry_losses, proxy_losses
 from cli.errors import CliError
 from node.api.client.client import ApiClient
@@ -84,7 +85,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
         findings.blockers.append(f"Lictor limits values to {VALUE_MAX} bytes: remove limits.kv_max_value_size")
     findings.differences += limit_warnings(servers.servers)
     catalog = ConsulCatalog(consul)
-    findings.blockers += rehearse(consul, catalog, lictor, _acl_policy(config))
+    findings.blockers += rehearse(consul, catalog, lictor, acl_policy(config))
     _check_catalog(findings, catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
     findings.differences += _envoy_losses(consul, catalog, lictor.api)
@@ -114,13 +115,8 @@ def _server_blockers(servers: Consul, datacenter: str) -> Iterator[str]:
         yield f"Consul is federated with other datacenters: {_AT_ONCE}"
 
 
-def _acl_policy(config: ConsulConfig) -> str:
-    """Return Consul's default policy; empty if ACLs are disabled."""
-    return str(config.get("ACLResolverSettings", config)["ACLDefaultPolicy"]) if config["ACLsEnabled"] else ""
-
-
 def _acl_blockers(consul: ApiClient, config: ConsulConfig, status: MigrationStatus) -> Iterator[str]:
-    policy = _acl_policy(config)
+    policy = acl_policy(config)
     if policy != status.acl_default_policy:
         setting = f'acl.enabled = true and acl.default_policy = "{policy}"' if policy else "acl.enabled = false"
         yield f"the ACL settings differ: give Lictor's agents {setting}"
@@ -134,7 +130,7 @@ def _acl_blockers(consul: ApiClient, config: ConsulConfig, status: MigrationStat
 def _mesh_blockers(
     consul: ApiClient, config: ConsulConfig, lictor: ApiClient, status: MigrationStatus
 ) -> Iterator[str]:
-    policy = config.get("DefaultIntentionPolicy") or _acl_policy(config) or "allow"
+    policy = intention_policy(config)
     if policy != status.default_intention_policy:
         yield f'the default for intentions differs: give Lictor\'s agents default_intention_policy = "{policy}"'
     provider = consul.ca.configuration().fetch()["Provider"]
@@ -200,6 +196,7 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
                 f"{row.kind} {row.name}: its ID may change, unless Lictor's upgrade is finalized"
             )
     warn_of_routing_differences(report.source.rows)
+    findings.differences += changed_meanings(report.source.rows, default_allow=may_allow_by_default(consul))
     findings.own_objects = tuple(sorted(read_settings(lictor).listed - report.source.listed))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from raftstate.entries.kinds.proxy_defaults import GATEWAY_PREFIXES
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.new_defaults import ACCESS_LOGS
 
 if TYPE_CHECKING:

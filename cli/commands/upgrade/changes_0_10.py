@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cli.commands.upgrade.changes_0_10_proxies import envoy_routes, newly_matching_rules
 from cli.commands.upgrade.hidden_nodes import tokens_with_hidden_nodes
 from cli.commands.upgrade.rules import Rule
 from cli.commands.upgrade.spellings import (
@@ -15,9 +16,13 @@ RULES: tuple[Rule, ...] = (
     entries_for_other_spellings,
     denials_for_other_spellings,
     tokens_with_hidden_nodes,
+    newly_matching_rules,
+    envoy_routes,
 )
 
 NOTES: tuple[str, ...] = (
+    "A running Envoy drains its HTTP connections once when its agent is upgraded. It then normalizes a path only for "
+    "callers whose permissions match on paths.",
     "An ephemeral host that is shut down cleanly is deregistered, instead of turning critical.",
     "A read that reaches no server fails with 500 instead of 503. A blocking query for an index that the cluster has "
     "not reached returns after 5 s.",

@@ -31,13 +31,7 @@ from node.agent.proxy_config.request_rules import RequestRules
 from node.agent.proxy_config.transparent import TransparentFeed
 from node.agent.proxy_config.upstream_feed import UpstreamFeed, UpstreamSet
 from node.backend.selection.named_ports import app_ports, with_plaintext_ports
-from node.backend.selection.proxy_settings import (
-    exposed_paths,
-    exposes_checks,
-    mode_of,
-    normalize_config,
-    sidecar_config,
-)
+from node.backend.selection.proxy_settings import exposed_paths, exposes_checks, mode_of
 from node.backend.state_reads.live_views import View, ViewSet
 from node.config.agent_options import AgentOptions
 from raftstate.acl import ALLOW_ALL, Authorizer
@@ -45,7 +39,8 @@ from raftstate.entries.kinds.mesh import curves_of, normalization_of
 from raftstate.model.proxy.draining import drain_time_s
 from raftstate.model.proxy.expose import Expose
 from raftstate.model.proxy.external_authz import ExternalAuthz
-from raftstate.model.proxy.protocol import default_protocol, protocol_of
+from raftstate.model.proxy.protocol import default_protocol
+from raftstate.model.proxy.settings import ProxySettings, normalize_config, resolve_settings, sidecar_config
 from raftstate.model.proxy.sidecar import (
     Endpoint,
     SidecarSelf,
@@ -248,11 +243,11 @@ class ConfigBuilder(ABC):
     def _build_kind(self, partial: bool) -> KindPart:
         """Return the upstreams, and the sections that only this kind of proxy has."""
 
-    def _app_address(self, config: Mapping[str, Any]) -> str:
+    def _app_address(self, settings: ProxySettings) -> str:
         """Return `SidecarSelf.local_address` for the proxy's ``Config``."""
         return self.proxy.settings.local_service_address or "127.0.0.1"
 
-    def _uses_remote_source(self, config: Mapping[str, Any]) -> bool:
+    def _uses_remote_source(self, settings: ProxySettings) -> bool:
         """Return `SidecarSelf.remote_source` for the proxy's ``Config``."""
         return False
 
@@ -306,7 +301,8 @@ class ConfigBuilder(ABC):
             return None
         if proxy_defaults and (proxy_defaults.get("AccessLogs") or {}).get("Enabled"):
             config = {**config, "access_logs": proxy_defaults["AccessLogs"]}
-        protocol = protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp"
+        settings = resolve_settings(proxy.config, defaults, proxy_defaults)
+        protocol = settings.protocol or "tcp"
         protocol = inbound_protocol(protocol, default_protocol(defaults, proxy_defaults), self._external_authz)
         listed = tuple(port for port in further_ports if port.name != OTHER_PORTS)
         ports = app_ports((*(proxy.local_service_ports or ()), *listed), defaults, protocol)
@@ -323,19 +319,19 @@ class ConfigBuilder(ABC):
             trust_domain=bundle.trust_domain,
             public_address=row.address or self._options.address,
             public_port=row.port,
-            local_address=self._app_address(config),
+            local_address=self._app_address(settings),
             local_port=proxy.local_service_port,
             protocol=next((item.protocol for item in ports if item.name == port_name), protocol),
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
-            listen_address=listen_address(config, row.address, self._options.address_for_proxies),
+            listen_address=listen_address(settings.bind_address, row.address, self._options.address_for_proxies),
             exposed=exposed_paths(self.proxy.exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
             plaintext_port=plaintext_port,
             ports=ports,
             port_name=port_name,
             accepts_tls_1_2=bool(bundle.is_migrating),
-            remote_source=self._uses_remote_source(config),
+            remote_source=self._uses_remote_source(settings),
             other_ports_protocol=protocol if listed != further_ports else "",
             ecdh_curves=curves_of(self._mesh.row),
             external_authz=self._external_authz,

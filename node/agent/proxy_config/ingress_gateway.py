@@ -22,13 +22,8 @@ from raftstate.entries.ingress import (
 from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE, HTTP_01, HTTP_PORT, AcmeEntry, challenge_for
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.entries.upstream_limits import gateway_limits
-from raftstate.model.proxy.sidecar import (
-    GatewayListener,
-    ListenerCertificate,
-    ListenerTls,
-    SidecarUpstream,
-    settings_of,
-)
+from raftstate.model.proxy.settings import resolve_settings
+from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
 from raftstate.model.proxy.sidecar_changes import certificates_of
 from raftstate.model.rows.acme import AcmeChallenge
 from raftstate.model.rows.catalog import Upstream
@@ -68,7 +63,7 @@ class IngressGatewayBuilder(ConfigBuilder):
         name = self._service
         views = self._views
         view_set = self._view_set
-        self._address = str(settings_of(self.proxy.settings.config).get("bind_address") or "")
+        self._address = resolve_settings(self.proxy.settings.config).bind_address
         """Empty if the listeners bind to all addresses."""
         self._certificates = GatewayCertificates(
             name, self._options.node, views.call_operator, view_set, self._on_change, leaf, views

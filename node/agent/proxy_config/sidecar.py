@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,7 +20,8 @@ from node.backend.state_reads.live_views import View
 from raftstate.acl import Authorizer
 from raftstate.entries.extensions import external_authz_of
 from raftstate.entries.permissive import is_permissive
-from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, CallerAddress
+from raftstate.model.proxy.caller_address import CallerAddress
+from raftstate.model.proxy.settings import ProxySettings
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import TRANSPARENT
 from raftstate.model.rows.new_defaults import REMOTE_CALLER_ADDRESS
@@ -85,12 +85,12 @@ class SidecarBuilder(ConfigBuilder):
             on_demand = [None]
         return KindPart([*upstreams, *on_demand], sections)
 
-    def _app_address(self, config: Mapping[str, Any]) -> str:
+    def _app_address(self, settings: ProxySettings) -> str:
         """A pod registers its own address, so that it is called as without a sidecar. That is the source too."""
         is_pod = is_pod_identity(self.proxy.settings.destination_service_name)
-        if is_pod and config.get(CALLER_ADDRESS_KEY) == CallerAddress.LOOPBACK:
+        if is_pod and settings.caller_address == CallerAddress.LOOPBACK:
             return LOOPBACK
-        return super()._app_address(config)
+        return super()._app_address(settings)
 
     def _fixed_upstreams(self, partial: bool) -> list[SidecarUpstream | None]:
         """Return the declared upstreams, and those of the authorization servers."""
@@ -113,9 +113,9 @@ class SidecarBuilder(ConfigBuilder):
         self._loop_warnings[upstream.name] = warning
         return upstream
 
-    def _uses_remote_source(self, config: Mapping[str, Any]) -> bool:
-        if setting := config.get(CALLER_ADDRESS_KEY):
-            return bool(setting != CallerAddress.LOOPBACK)
+    def _uses_remote_source(self, settings: ProxySettings) -> bool:
+        if setting := settings.caller_address:
+            return setting != CallerAddress.LOOPBACK
         mode = with_mode(self.proxy.settings, self._defaults.row, self._proxy_defaults.row).mode
         if mode != TRANSPARENT and not self.proxy.namespaced:
             return False

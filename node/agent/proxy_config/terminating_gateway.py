@@ -13,7 +13,7 @@ from node.agent.proxy_config.builder import ConfigBuilder, KindPart
 from node.agent.proxy_config.jwt_providers import required_by_intentions
 from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.request_rules import RequestRules
-from node.backend.selection.proxy_settings import mode_of, sidecar_config
+from node.backend.selection.proxy_settings import mode_of
 from node.backend.state_reads.live_views import View, ViewSet
 from raftstate.entries.destination import stored_destination
 from raftstate.entries.extensions import declared_authz
@@ -22,6 +22,7 @@ from raftstate.model.proxy.external import ExternalEndpoint, ExternalPort, Exter
 from raftstate.model.proxy.external_authz import denial_of_all
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import default_protocol
+from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.rows.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.rows.intention import ENFORCE, Intention, by_precedence
 from raftstate.model.rows.jwt import JwtRequirement

@@ -16,11 +16,11 @@ from node.backend.state_reads.live_views import View, ViewSet
 from node.config.agent_options import AgentOptions
 from raftstate.acl import READ, Authorizer
 from raftstate.entries.kinds.mesh import is_mesh_only
-from raftstate.model.proxy.sidecar import SidecarUpstream, settings_of
+from raftstate.model.proxy.settings import resolve_settings
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import (
     AMBIGUOUS,
     CLUSTER_IP,
-    DNS_PORT_KEY,
     ON_DEMAND_MAX,
     MeshService,
     TransparentConfig,
@@ -67,10 +67,7 @@ def _directory_for(token: Authorizer, rows: tuple[MeshService, ...]) -> _Directo
 
 def _dns_port(proxy: ServiceProxy, proxy_defaults: Entry) -> int:
     """Return the port of the sidecar's DNS resolver; 0 if none is set, or it is invalid."""
-    defaults = settings_of((proxy_defaults or {}).get("Config"))
-    settings = {**defaults, **settings_of(proxy.config)}
-    text = str(settings.get(DNS_PORT_KEY))
-    return int(text) if text.isdecimal() and int(text) <= 65535 else 0
+    return resolve_settings(proxy.config, None, proxy_defaults).transparent_dns_port
 
 
 def _agent_dns(options: AgentOptions) -> tuple[str, int] | None:

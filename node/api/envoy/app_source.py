@@ -31,7 +31,7 @@ def _envoy_address(sidecar: SidecarSelf, family: int) -> str:
     address = sidecar.listen_address
     if address not in WILDCARD_ADDRESSES:
         return address if is_ip(address) and _family(address) == family and not is_loopback(address) else ""
-    if sidecar.config.get("bind_address"):  # as on Nomad, where Envoy does not share the agent's network
+    if sidecar.settings.bind_address:  # as on Nomad, where Envoy does not share the agent's network
         return ""
     return own_address(family, sidecar.public_address)
 

@@ -70,7 +70,7 @@ def _socket_label(service: str, cluster: str, route: str) -> str:
 def local_app(snapshot: Snapshot) -> EnvoyConfig:
     """Return the local app's cluster. It has no endpoints if the app has no port."""
     sidecar = snapshot.self
-    timeout = {"connect_timeout": configured_timeout(sidecar, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
+    timeout = {"connect_timeout": configured_timeout(sidecar.settings.local_connect_timeout_ms, CONNECT_TIMEOUT_S)}
     if (custom_cluster := custom_message(sidecar, "envoy_local_cluster_json")) is not None:
         return {**timeout, **custom_cluster, "name": types.LOCAL_APP}
     cluster = _app_cluster(types.LOCAL_APP, sidecar, sidecar.local_port)
@@ -260,6 +260,7 @@ def _load_assignment(
         ]
         for group in without_repeated_gateways(groups)
     ]
+    last_resort = _last_resort(usable)
     for item in withdrawn_by_key.values():
         usable[min(item.group, len(usable) - 1)].append(item.endpoint)
     priorities, factor = settings.priorities(usable)
@@ -268,6 +269,9 @@ def _load_assignment(
             endpoints = [
                 _endpoint(item, name, check_address, withdrawn=key_of(item) in withdrawn_by_key) for item in part
             ]
+            for instance, endpoint in zip(part, endpoints, strict=True):
+                if key_of(instance) in last_resort:
+                    endpoint["health_status"] = "DEGRADED"
             locality = target_locality(part[0]) if http else {}  # TCP connections are not pooled
             rows.append({"priority": len(rows), "lb_endpoints": endpoints, **locality})
     if rows:
@@ -275,6 +279,14 @@ def _load_assignment(
     if factor:
         assignment["policy"] = {"overprovisioning_factor": factor}
     return assignment
+
+
+def _last_resort(groups: Sequence[Sequence[Endpoint]]) -> set[Key]:
+    """Return the first target's instances if no target has a healthy one. Envoy would use those of all targets."""
+    targets = [group for group in groups if group]
+    if len(targets) < 2 or any(item.healthy for group in targets for item in group):
+        return set()
+    return set(map(key_of, targets[0]))
 
 
 def _without_replaced(group: Sequence[Endpoint]) -> list[Endpoint]:

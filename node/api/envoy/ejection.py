@@ -2,13 +2,13 @@
 
 Envoy judges each instance alone, so errors on a single URL can eject all of them. That is harmless without a failover
 target, because Envoy then keeps using them. With one, all other requests would fail over. In that case Envoy counts
-the responses that a sidecar sends for its dead application, which have a header, and few of the application's own.
+the responses that a sidecar sends for a dead or hung app, which have a header, and few of the app's own.
 """
 
 from __future__ import annotations
 
 from node.api.envoy.types import EnvoyConfig
-from proxy.message.local_reply import APP_DOWN_HEADER
+from proxy.message.local_reply import APP_DOWN_HEADER, APP_FAILURES, FAILURES_TO_EJECT
 
 METADATA_KEY = "lictor.app_down"
 """In the bootstrap of an Envoy that sends the header. Adding it to a running Envoy would close its connections."""
@@ -33,14 +33,24 @@ _WITH_FAILOVER: EnvoyConfig = {
     **_WITHOUT_FAILOVER,
     "failure_percentage_minimum_hosts": 3,
     "failure_percentage_request_volume": 5,
-    "consecutive_gateway_failure": 3,
+    "consecutive_gateway_failure": FAILURES_TO_EJECT,
 }
-"""Only a dead application causes gateway failures here. 500s count only while at least three instances are busy."""
+"""Only `APP_FAILURES` are gateway failures here. 500s count only while at least three instances are busy."""
+_WITH_HASH: EnvoyConfig = {
+    **_WITHOUT_FAILOVER,
+    "failure_percentage_request_volume": FAILURES_TO_EJECT,
+    "consecutive_gateway_failure": FAILURES_TO_EJECT,
+    "consecutive_5xx": FAILURES_TO_EJECT,
+    "enforcing_consecutive_5xx": 100,
+}
+"""An ejection moves users away from their sessions, so it takes as many errors as in the built-in proxy."""
 
 
-def default_detection(*, has_failover: bool) -> EnvoyConfig:
+def default_detection(*, has_failover: bool, by_hash: bool) -> EnvoyConfig:
     """Return the fields of a cluster's outlier detection."""
-    return _WITH_FAILOVER if has_failover else _WITHOUT_FAILOVER
+    if has_failover:
+        return _WITH_FAILOVER
+    return _WITH_HASH if by_hash else _WITHOUT_FAILOVER
 
 
 def failover_errors() -> EnvoyConfig:
@@ -54,9 +64,9 @@ def failover_errors() -> EnvoyConfig:
 
 
 def mark_dead_app(mesh_listener: EnvoyConfig) -> None:
-    """Add the header to the responses that Envoy sends if its application refuses or closes the connection."""
+    """Add the header to the responses that Envoy sends if its application fails."""
     mapper = {
-        "filter": {"response_flag_filter": {"flags": ["UH", "UF", "UC"]}},
+        "filter": {"response_flag_filter": {"flags": [flag for flags in APP_FAILURES.values() for flag in flags]}},
         "headers_to_add": [{"header": {"key": APP_DOWN_HEADER, "value": "true"}}],
     }
     for chain in mesh_listener["filter_chains"]:

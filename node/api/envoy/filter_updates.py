@@ -16,9 +16,8 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Mapping
 
-from node.api.envoy import jwt, rbac, types
+from node.api.envoy import jwt, rbac, request_view, types
 from node.api.envoy.callers import CallerAccess
-from node.api.envoy.permissions import joined_headers
 from node.api.envoy.rejections import deny_all
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import ANY, EnvoyConfig
@@ -45,7 +44,7 @@ class FilterUpdates:
         """Extend these configurations in place, so that they still store the metadata that old RBAC filters read."""
         self._latest = dict(filters)
         for name in filters.keys() & self._sent.keys():
-            config = _union(self._sent[name]["typed_config"], filters[name]["typed_config"])
+            config = _union(name, self._sent[name]["typed_config"], filters[name]["typed_config"])
             filters[name] = {"name": name, "typed_config": config}
         self._widened = filters != self._latest
 
@@ -83,9 +82,9 @@ def _callers_of(name: str) -> tuple[str, str]:
     return types.origin_of(name), types.service_of(name)
 
 
-def _union(old: EnvoyConfig, new: EnvoyConfig) -> EnvoyConfig:
-    if new["@type"] == types.JOINED_HEADERS_TYPE:
-        return joined_headers({rule["header"] for rule in (*old["request_rules"], *new["request_rules"])})
+def _union(name: str, old: EnvoyConfig, new: EnvoyConfig) -> EnvoyConfig:
+    if name.startswith(types.REQUEST_VIEW):
+        return request_view.union(old, new)
     if new["@type"] == types.JWT_AUTHN_TYPE and not old["providers"].keys() <= new["providers"].keys():
         return jwt.filter_config(old["providers"] | new["providers"])
     return new

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from node.api.envoy.jwt import has_valid_jwt
-from node.api.envoy.permissions import first_match_rules, for_plain_paths, headers_used
+from node.api.envoy.permissions import first_match_rules, for_viewed_requests, headers_used
 from node.api.envoy.types import ANY, EnvoyConfig, SharedRules
+from proxy.authz.permission import matches_on_path
 from raftstate.model.rows.intention import Permission
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import to_msgpack
@@ -27,6 +28,7 @@ class Grant:
     """The names of the headers that the permissions depend on."""
     by_method: bool = False
     """Whether the permissions depend on the method."""
+    by_path: bool = False
 
 
 def _single(rule: EnvoyConfig) -> Grant:
@@ -56,11 +58,12 @@ def _digest(value: object) -> str:
 
 def _compile(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) -> Grant:
     rules = first_match_rules(permissions, jwt)
-    shared = SharedRules([for_plain_paths(rules)] if rules else [])
+    shared = SharedRules([for_viewed_requests(rules, permissions)] if rules else [])
     shared.digest = _digest(shared)
     return Grant(
         shared,
         frozenset(map(_digest, rules)),
         frozenset(headers_used(permissions)),
         any(permission.http.methods for permission in permissions),
+        any(matches_on_path(permission.http) for permission in permissions),
     )

@@ -16,12 +16,14 @@ from node.api.envoy import (
     http1,
     jwt,
     rbac,
+    request_view,
+    route_view,
     types,
+    uploads,
 )
 from node.api.envoy.callers import CallerChain
 from node.api.envoy.clusters import common_tls, exposed_cluster, peer_validation, secret
 from node.api.envoy.connection_auth import DEDICATED_CONNECTION_FILTER
-from node.api.envoy.permissions import joined_headers
 from node.api.envoy.plan import DEFAULT_RETRY, http_routes, tcp_destination
 from node.api.envoy.settings import configured_timeout, custom_message, exact_balance, tracing_fields
 from node.api.envoy.snapshot import Snapshot
@@ -41,7 +43,7 @@ DELAYED_CLOSE_TIMEOUT = "0s"
 """Makes Envoy close a connection once it has written everything.
 
 Any other value also limits how long a client may read nothing, and Envoy then drops the end of the response. A long
-one would make clients wait that long for the end of a truncated response.
+one would make clients wait that long for the end of a truncated response. See also `node.api.envoy.uploads`.
 """
 CONNECT_ATTEMPTS_MAX = 5
 """Maximum connection attempts for a TCP call.
@@ -73,14 +75,13 @@ def mesh_listener(
     If ``report_denials``, calls that intentions deny are reported to the agent.
     """
     sidecar = snapshot.self
-    port = sidecar.config.get("bind_port")
     features = _features(snapshot, access)
     custom_listener = custom_message(sidecar, "envoy_public_listener_json") or {}
     listener = {
         **{name: value for name, value in custom_listener.items() if name not in ("name", "filter_chains")},
-        **exact_balance(sidecar.config.get("balance_inbound_connections")),
+        **exact_balance(sidecar.settings.balance_inbound_connections),
         "name": types.MESH_LISTENER,
-        "address": inbound_address(snapshot, port if isinstance(port, int) and port else sidecar.public_port),
+        "address": inbound_address(snapshot, sidecar.bind_port),
         "traffic_direction": "INBOUND",
         "listener_filters": [_TLS_INSPECTOR],
         **(denied_calls.handshake_log() if report_denials else {}),
@@ -120,7 +121,7 @@ def _features(snapshot: Snapshot, access: rbac.Access) -> _Features:
         (types.REMOVE_CLAIMS, types.LUA_TYPE, claim_headers.removes_headers(snapshot)),
         (types.JWT_AUTHN, types.JWT_AUTHN_TYPE, snapshot.jwt_providers),
         (types.RESTORE_CLAIMS, types.LUA_TYPE, claim_headers.edits_after_verification(snapshot)),
-        (types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE, rbac.matched_headers(snapshot)),
+        (types.REQUEST_VIEW, types.LUA_TYPE, True),
     )
     filters = [(name, type_url) for name, type_url, needed in optional if needed]
     return _Features(access.headers, trailers, filters, variant(snapshot, access))
@@ -184,7 +185,7 @@ def _chain(
         **match,
         "transport_socket": tls,
         "transport_socket_connect_timeout": configured_timeout(
-            snapshot.self, "handshake_timeout_ms", HANDSHAKE_TIMEOUT_S
+            snapshot.self.settings.handshake_timeout_ms, HANDSHAKE_TIMEOUT_S
         ),
         "filters": filters,
     }
@@ -255,7 +256,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     listeners = {}
     for port, paths in by_port.items():
         name = f"{types.EXPOSED}{port}"
-        timeout = configured_timeout(sidecar, "local_request_timeout_ms")
+        timeout = configured_timeout(sidecar.settings.local_request_timeout_ms)
         cluster = exposed_cluster(sidecar, paths[0])
         routes = [{"match": {"path": path.path}, "route": {"cluster": cluster, "timeout": timeout}} for path in paths]
         extra = {
@@ -298,8 +299,9 @@ def upstream_listener(
     if is_http(upstream.protocol):
         routes = {"rds": {"config_source": types.ADS, "route_config_name": name}}
         options = http1.server_options(upstream.name)
+        filters = [route_view.FILTER, DEDICATED_CONNECTION_FILTER, uploads.CALLER_FILTER]
         network_filter = connection_manager(
-            name, routes, [DEDICATED_CONNECTION_FILTER], {"http_protocol_options": options, **tracing_fields(sidecar)}
+            name, routes, filters, {"http_protocol_options": options, **tracing_fields(sidecar)}
         )
         _add_access_logs(network_filter["typed_config"], access_logs.http_access_log(sidecar))
     else:
@@ -324,7 +326,8 @@ def upstream_routes(upstream: SidecarUpstream) -> EnvoyConfig:
     name = cluster_name(upstream)
     if upstream.plan is None or upstream.loopback_port:
         return route_table(name, name, {"retry_policy": DEFAULT_RETRY})
-    return _routes(name, http_routes(upstream.plan, name))
+    routes = http_routes(upstream.plan, name)
+    return _routes(name, routes) | route_view.code_for(routes)
 
 
 def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, EnvoyConfig]:
@@ -337,7 +340,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     http = types.HTTP_RBAC_TYPE
     suffix = variant(snapshot, access)
     # The filters that precede RBAC come first, so that they are also updated first.
-    configs = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}
+    configs = {name + suffix: config for name, config in _filters_before_rbac(snapshot, access).items()}
     audited = rbac.shadow(snapshot, http=is_http(snapshot.self.protocol)) if snapshot.audits else []
     for service in services:
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
@@ -355,13 +358,12 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     return {name: {"name": name, "typed_config": config} for name, config in configs.items()}
 
 
-def _filters_before_rbac(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+def _filters_before_rbac(snapshot: Snapshot, access: rbac.Access) -> dict[str, EnvoyConfig]:
     """Return the configurations of the HTTP filters that prepare a request for RBAC, by name."""
     configs = claim_headers.filters(snapshot)
     if snapshot.jwt_providers:
         configs[types.JWT_AUTHN] = jwt.authn_config(snapshot.jwt_providers)
-    if headers := rbac.matched_headers(snapshot):
-        configs[types.JOINED_HEADERS] = joined_headers(headers)
+    configs[types.REQUEST_VIEW] = request_view.filter_config(snapshot, access)
     return configs
 
 
@@ -426,14 +428,14 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     Connections on a shared chain are closed between requests after a while. If an instance has its own chain by
     then, it reconnects to that chain, where it is not affected when other callers lose access.
     """
-    timeout = {"timeout": configured_timeout(snapshot.self, "local_request_timeout_ms")}
+    timeout = {"timeout": configured_timeout(snapshot.self.settings.local_request_timeout_ms)}
     routes = {"route_config": route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
+    # A user's own filters may decide by the path. For permissions, `request_view` normalizes it.
+    has_custom_filters = bool(_custom_filters(snapshot))
     extra: EnvoyConfig = {
-        # Normalize even without a path-based policy: a new one would take effect before an updated listener does.
-        # Escaped slashes are left to the policies, which never allow them.
-        "normalize_path": True,
-        "merge_slashes": True,
+        "normalize_path": has_custom_filters,
+        "merge_slashes": has_custom_filters,
         "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
@@ -456,7 +458,9 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     options: EnvoyConfig = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
     if (settings := snapshot.self.normalization) is not None:
         if settings.disabled:
-            extra |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
+            extra |= {"normalize_path": False, "merge_slashes": False}
+        if settings.merge_slashes:
+            extra["merge_slashes"] = True
         if settings.escaped_slashes:
             extra["path_with_escaped_slashes_action"] = settings.escaped_slashes
         if settings.underscores:

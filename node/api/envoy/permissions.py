@@ -1,18 +1,12 @@
 """Compiles L7 permissions to Envoy RBAC permissions. Pure.
 
-The semantics are those of :mod:`proxy.authz.permission`. Where Envoy cannot be as precise, it is stricter:
+The semantics are those of :mod:`proxy.authz.permission`. Paths and headers are matched as
+:mod:`node.api.envoy.request_view` has stored them. Where Envoy cannot be as precise, it is stricter:
 
-- Envoy matches the percent-encoded path, Lictor the decoded one. Where permissions apply, an ambiguous path is
-  therefore never allowed, and after a ``deny`` with a path no percent-encoding is allowed at all.
-- A path with segment parameters can be read with or without them, and a ``deny`` covers both. A regex cannot be
-  adapted that way, so it rejects every path with a ``;`` unless it contains one itself.
-- Envoy tests whether *any* value of a header matches, which suits a ``deny``. An ``allow`` requires every value to
-  match, so it tests the comma-joined values, which an earlier filter stores in the request's metadata
-  (:func:`joined_headers`).
 - A request and its method-override headers must be allowed by the same permission. Where permissions match on
   methods, an override header that is spelled with underscores or dots is never allowed.
-- Envoy joins the values of some headers itself. A value with a comma therefore counts as several, except for an
-  ``allow`` with a regex, which may match the comma: then the header must occur only once.
+- Where all values of a header must match a regex, there may be two different ones at most.
+- A text that a regex cannot decide (:mod:`node.api.envoy.stored_text`) matches a ``deny``, and never an ``allow``.
 """
 
 from __future__ import annotations
@@ -21,37 +15,19 @@ import re
 from collections.abc import Iterable
 from itertools import product, takewhile
 from typing import NamedTuple
-from urllib.parse import quote
 
 from msgspec.structs import replace
 
 from node.api.envoy.jwt import has_valid_jwt
-from node.api.envoy.types import ANY, JOINED_HEADERS_TYPE, EnvoyConfig, all_of, any_of, in_metadata, negated
-from proxy.authz.permission import compile_permission
+from node.api.envoy.stored_text import NAMESPACE, form_for, matching, undecidable
+from node.api.envoy.types import EnvoyConfig, all_of, any_of, in_metadata, negated
+from proxy.authz.permission import compile_permission, decode_rule_path, matches_on_path, with_normalized_escapes
+from proxy.matching.header_lookup import with_protocol_case
 from proxy.matching.method_override import OVERRIDE_HEADERS
 from raftstate.model.rows.intention import DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.header_names import folded_name
 
-JOINED = "lictor.headers"
-"""The metadata namespace that holds the comma-joined header values."""
-_HEX = "[0-9a-fA-F]"
-_CONTINUATION = "%[89abAB][0-9a-fA-F]"
-PLAIN_PATH = (
-    r"(?:[!-$&-\[\]-~]|%(?:2[0-9a-cA-C]|3[a-fA-F]|40|5[bBdDeE]|60|7[b-dB-D]"
-    rf"|(?:[cCdD]|[eE]{_HEX}%[89abAB]|[fF]{_HEX}{_CONTINUATION}%[89abAB]){_HEX}{_CONTINUATION}))*"
-)
-"""Paths without a backslash, in which only reserved characters and multibyte UTF-8 are percent-encoded.
-
-With the next two patterns, it selects the paths that :func:`proxy.authz.request.normalize_path` neither rejects nor
-decodes.
-"""
-NOT_UTF8 = r".*%(?:[cC][01]|[eE]0%[89]|[eE][dD]%[abAB]|[fF](?:0%8|4%[9abAB]|[5-9a-fA-F])).*"
-"""Percent-encoded sequences that are invalid UTF-8 (RFC 3629, section 4), such as an overlong slash."""
-DOUBLE_DECODING = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
-"""Double encoding, and dot segments with a parameter."""
-_PATH_SAFE = "/!$&'()*+,;=:@~"
-_COMMA_COUNTS = (1, 2, 4)
 FLAT_STEPS_MAX = 8
 
 
@@ -62,13 +38,12 @@ class _Step(NamedTuple):
     conditions: list[EnvoyConfig]
 
 
-def for_plain_paths(rules: list[EnvoyConfig]) -> EnvoyConfig:
-    """Return the permission for requests that have an unambiguous path and match one of the rules.
-
-    Envoy compiles every occurrence of a regex separately, so the condition on the path is not repeated in each rule.
-    """
-    ambiguous = [negated(_path_regex(item)) for item in (NOT_UTF8, DOUBLE_DECODING)]
-    return all_of([any_of(rules), _path_regex(PLAIN_PATH), *ambiguous])
+def for_viewed_requests(rules: list[EnvoyConfig], permissions: tuple[Permission, ...]) -> EnvoyConfig:
+    """Return the permission for requests that match one of the rules, and have all metadata that those read."""
+    keys = {_header_key(name) for name in headers_used(permissions)}
+    if any(matches_on_path(item.http) for item in permissions):
+        keys.add("path")
+    return all_of([any_of(rules), *(_is_true(key, "known") for key in sorted(keys))])
 
 
 def first_match_rules(
@@ -76,7 +51,7 @@ def first_match_rules(
 ) -> list[EnvoyConfig]:
     """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
-    ``intention_jwt`` is the JWT requirement for all requests. The result is safe only within :func:`for_plain_paths`.
+    ``intention_jwt`` is the JWT requirement for all requests. The result is safe only within `for_viewed_requests`.
     """
     # An invalid permission denies everything that reaches it, so later ones cannot allow.
     valid = tuple(takewhile(lambda item: not compile_permission(item, intention_jwt).problem, permissions))
@@ -141,20 +116,15 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[EnvoyConfig]:
 def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None) -> list[_Step]:
     """Return the steps of valid permissions, in order."""
     steps: list[_Step] = []
-    escapes_rejected = False
     for permission in permissions:
         jwt_rules = [has_valid_jwt(item) for item in (intention_jwt, permission.jwt) if item is not None]
         if permission.action != DENY:
             parts = _conditions(permission.http, deny=False)
-            if escapes_rejected:
-                parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
             steps.append(_Step(True, [*parts, *jwt_rules]))
         if permission.action == DENY or jwt_rules:  # without its JWT, a request does not fall through
             conditions = _conditions(permission.http, deny=True)
-            steps.append(_Step(False, conditions))
-            http = permission.http
-            prefix = http.path_prefix.strip("/")  # encoding cannot bypass a prefix that covers every path
-            escapes_rejected = escapes_rejected or bool(http.path_exact or prefix or http.path_regex)
+            lacks_jwt = [] if permission.action == DENY else [negated(all_of(jwt_rules))]
+            steps.append(_Step(False, [*conditions, *lacks_jwt]))
             if not conditions:
                 break
     return steps
@@ -187,17 +157,6 @@ def _excluded(steps: list[_Step]) -> list[EnvoyConfig]:
 def headers_used(permissions: Iterable[Permission]) -> set[str]:
     """Return the names of the headers on which a condition depends, in lower case."""
     return {_header_name(match) for permission in permissions for match in permission.http.header}
-
-
-def joined_headers(names: Iterable[str]) -> EnvoyConfig:
-    """Return the filter that stores comma-joined header values in metadata for :func:`first_match_rules`.
-
-    Envoy omits values that are empty or longer than 8 KiB, so no ``allow`` on a value matches those.
-    """
-    rules = [
-        {"header": name, "on_header_present": {"metadata_namespace": JOINED, "key": name}} for name in sorted(names)
-    ]
-    return {"@type": JOINED_HEADERS_TYPE, "request_rules": rules}
 
 
 def _conditions(http: HTTPMatch, *, deny: bool) -> list[EnvoyConfig]:
@@ -244,57 +203,52 @@ def _one_of(methods: set[str]) -> str:
 
 
 def _path(http: HTTPMatch, *, deny: bool) -> EnvoyConfig | None:
-    """Return the path condition. A ``deny`` matches a path both with and without its segment parameters.
-
-    An ``allow`` needs no such variant: its exact path has no parameters, and its prefix applies to both forms.
-    """
-    if http.path_exact:
-        exact = quote(http.path_exact, safe=_PATH_SAFE)
-        rule: EnvoyConfig = {"url_path": {"path": {"exact": exact}}}
-        return _or_without_parameters(rule, exact, "") if deny and ";" not in exact else rule
-    if http.path_prefix:
-        prefix = quote(http.path_prefix, safe=_PATH_SAFE)
-        rule = {"url_path": {"path": {"prefix": prefix}}}
-        return _or_without_parameters(rule, prefix, ".*") if deny and ";" not in prefix else rule
-    if not http.path_regex:
+    """Return the path condition. A ``deny`` matches with or without parameters, and an ``allow`` with both."""
+    if http.path_regex:
+        return _path_regex(http.path_regex, deny=deny)
+    if not (written := http.path_exact or http.path_prefix):
         return None
-    rule = _path_regex(http.path_regex)
-    if ";" in http.path_regex:
-        return rule
-    # A regex cannot be adapted to ignore parameters, so a path that has any matches a deny and never an allow.
-    return any_of([rule, _HAS_PARAMETERS]) if deny else all_of([rule, negated(_HAS_PARAMETERS)])
+    path = written if written == "*" else decode_rule_path(written)
+    matcher = {"exact" if http.path_exact else "prefix": path}
+    # An allowed path has no parameters within the part that is compared.
+    variants = ("full", "bare") if deny and ";" not in path else ("full",)
+    return any_of([_stored(matcher, "path", variant, "text") for variant in variants])
 
 
-_HAS_PARAMETERS = any_of([{"url_path": {"path": {"contains": item}}} for item in (";", "%3b", "%3B")])
-_PARAMETER = "(?:;[^/]*)?"
-_EMPTY_SEGMENTS = "(?:/;[^/]*)*"
-"""Path segments that are empty without their parameters."""
-
-
-def _or_without_parameters(rule: EnvoyConfig, path: str, rest: str) -> EnvoyConfig:
-    """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
-    first, *segments = path.split("/")
-    bare = re.escape(first) + "".join(
-        f"{_EMPTY_SEGMENTS}/{re.escape(segment)}{_PARAMETER}" for segment in segments if segment
-    )
-    if path.endswith("/"):
-        bare += f"{_EMPTY_SEGMENTS}/{_PARAMETER}"
-    return any_of([rule, all_of([{"url_path": {"path": {"contains": ";"}}}, _path_regex(bare + rest)])])
+def _path_regex(regex: str, *, deny: bool) -> EnvoyConfig:
+    variants = ("full",) if ";" in regex else ("full", "bare")
+    combine = any_of if deny else all_of
+    forms = {form_for(regex): regex}
+    if "%" in regex:
+        forms["encoded"] = with_normalized_escapes(regex)
+    rules = [
+        combine([_stored(matching(pattern), "path", variant, form) for variant in variants])
+        for form, pattern in forms.items()
+    ]
+    doubts = [_stored(matcher, "path", "full", "text") for matcher in undecidable(regex)]
+    return _unless_in_doubt(any_of(rules), doubts, otherwise=deny)
 
 
 def _header(match: HeaderMatch, *, deny: bool) -> EnvoyConfig:
-    name = _header_name(match)
-    if name.startswith(":"):  # a pseudo-header: Envoy always sees it, and a Lictor sidecar never does
-        absent = match.invert and (match.present or deny)
-        return ANY if absent else negated(ANY)
-    present: EnvoyConfig = {"header": {"name": name, "present_match": True}}
+    match = with_protocol_case(match)
+    key = _header_key(match.name)
+    present = _is_true(key, "present")
     if match.present:
         return negated(present) if match.invert else present
+    doubts = [_stored(matcher, key, "text", "lines") for matcher in undecidable(match.regex)]
     if deny is not match.invert:
-        any_matches = _any_element_matches(match)
+        any_matches = _unless_in_doubt(_any_element_matches(key, match), doubts, otherwise=True)
         return all_of([present, negated(any_matches)]) if match.invert else any_matches
-    all_match = _all_elements_match(match)
+    all_match = _unless_in_doubt(_all_values_match(key, match), doubts, otherwise=False)
     return negated(all_match) if match.invert else all_match
+
+
+def _unless_in_doubt(rule: EnvoyConfig, doubts: list[EnvoyConfig], *, otherwise: bool) -> EnvoyConfig:
+    return any_of([rule, *doubts]) if otherwise else all_of([rule, *map(negated, doubts)])
+
+
+def _header_key(name: str) -> str:
+    return f"header {folded_name(name)}"
 
 
 def _header_name(match: HeaderMatch) -> str:
@@ -305,68 +259,45 @@ def _header_name(match: HeaderMatch) -> str:
     return ".".join(map(folded_name, match.name.split(".")))
 
 
-def _any_element_matches(match: HeaderMatch) -> EnvoyConfig:
+def _any_element_matches(key: str, match: HeaderMatch) -> EnvoyConfig:
     """Return the condition that a value matches, or a part of one between commas."""
-    return _any_value_matches(_header_name(match), rf"(?:.*,)?\s*(?:{_element_regex(match)})\s*(?:,.*)?")
+    form = form_for(match.regex) if match.regex else "text"
+    one_of = {"list_match": {"one_of": {"string_match": value_matcher(match)}}}
+    return in_metadata(NAMESPACE, [key, form, "elements"], one_of)
 
 
-def _all_elements_match(match: HeaderMatch) -> EnvoyConfig:
+def _all_values_match(key: str, match: HeaderMatch) -> EnvoyConfig:
     """Return the condition that the header is present and all of its values match."""
-    element_regex = _element_regex(match)
-    name = _header_name(match)
-    if match.regex or "," in _expected_value(match):
-        return all_of([_any_value_matches(name, element_regex), _occurs_once(name)])
-    all_match = _joined_value_matches(
-        name, {"safe_regex": {"regex": rf"(?:{element_regex})(?:\s*,\s*(?:{element_regex}))*"}}
-    )
-    return all_of([all_match, negated(_any_value_matches(name, ".*,.*"))]) if match.exact else all_match
+    if match.regex:
+        return all_of([_stored(matching(match.regex), key, form_for(match.regex), at) for at in ("first", "last")])
+    expected = re.escape(match.exact or match.prefix or match.suffix or match.contains)
+    if match.ignore_case:
+        expected = re.sub("[A-Za-z]+", r"(?i:\g<0>)", expected)
+    before = ".*" if match.suffix or match.contains else ""
+    after = ".*" if match.prefix or match.contains else ""
+    return _stored(matching(rf"(?:{before}{expected}{after}\n)+"), key, "text", "lines")
 
 
-def _occurs_once(name: str) -> EnvoyConfig:
-    """Return the condition that a header has a single value, with up to 8 commas.
-
-    That is true if the joined values have no comma. It is also true if they have at most 2n commas and each value has
-    at least n, because two values would have 2n plus the separator.
-    """
-    rules = [_joined_value_matches(name, {"safe_regex": {"regex": "[^,]*"}})]
-    for n in _COMMA_COUNTS:
-        total_commas = _joined_value_matches(name, {"safe_regex": {"regex": f"[^,]*(?:,[^,]*){{{n},{2 * n}}}"}})
-        rules.append(all_of([total_commas, negated(_any_value_matches(name, f"[^,]*(?:,[^,]*){{0,{n - 1}}}"))]))
-    return any_of(rules)
+def value_matcher(match: HeaderMatch) -> EnvoyConfig:
+    """Return the string matcher for one value of a header, in a permission or a route."""
+    for kind in ("exact", "prefix", "suffix", "contains"):
+        if expected := getattr(match, kind):
+            return {kind: expected, "ignore_case": match.ignore_case}
+    return matching(("(?i)" if match.ignore_case else "") + match.regex)
 
 
 def _any_value_matches(name: str, regex: str) -> EnvoyConfig:
     """Return the condition that some value of a header matches an expression."""
-    return {"header": {"name": name, "string_match": {"safe_regex": {"regex": regex}}}}
+    return {"header": {"name": name, "string_match": matching(regex)}}
 
 
-def _joined_value_matches(name: str, match: EnvoyConfig) -> EnvoyConfig:
-    return in_metadata(JOINED, [name], {"string_match": match})
+def _stored(matcher: EnvoyConfig, *keys: str) -> EnvoyConfig:
+    return in_metadata(NAMESPACE, keys, {"string_match": matcher})
 
 
-def _element_regex(match: HeaderMatch) -> str:
-    """Return the regex for one value. It matches no comma unless the condition contains one."""
-    expected = _expected_value(match)
-    text = f"(?i:{re.escape(expected)})" if match.ignore_case else re.escape(expected)
-    rest = ".*" if "," in expected else "[^,]*"
-    if match.exact:
-        return text
-    if match.prefix:
-        return text + rest
-    if match.suffix:
-        return rest + text
-    if match.contains:
-        return rest + text + rest
-    return match.regex
-
-
-def _expected_value(match: HeaderMatch) -> str:
-    return match.exact or match.prefix or match.suffix or match.contains
+def _is_true(*keys: str) -> EnvoyConfig:
+    return in_metadata(NAMESPACE, keys, {"bool_match": True})
 
 
 def _exact(name: str, value: str) -> EnvoyConfig:
     return {"name": name, "string_match": {"exact": value}}
-
-
-def _path_regex(regex: str) -> EnvoyConfig:
-    return {"url_path": {"path": {"safe_regex": {"regex": regex}}}}

@@ -87,7 +87,7 @@ def _chain(snapshot: Snapshot, *, report: bool) -> EnvoyConfig:
             }
         return {"name": LOG_TAG, "filters": [proxy]}
     # Parsed, so that the caller cannot forge X-Forwarded-Client-Cert or a JWT's claim headers.
-    timeout = {"timeout": configured_timeout(sidecar, "local_request_timeout_ms")}
+    timeout = {"timeout": configured_timeout(sidecar.settings.local_request_timeout_ms)}
     trailers = not (claims or sidecar.external_authz)
     filters = [
         forged_headers.removal_filter(trailers=trailers),

@@ -6,16 +6,18 @@ uses the next priority only when no instance of the previous one is healthy, as 
 
 from __future__ import annotations
 
-from typing import Any
+import re
 
+from node.api.envoy.permissions import value_matcher
 from node.api.envoy.rewrite_guards import rejected_before
+from node.api.envoy.route_view import alias_matches, parameter_matches
 from node.api.envoy.settings import seconds
-from node.api.envoy.types import EnvoyConfig
+from node.api.envoy.types import EnvoyConfig, extension
+from proxy.matching.header_lookup import with_protocol_case
 from raftstate.model.proxy.plan import (
     HeaderChange,
     Match,
     Plan,
-    QueryCondition,
     ResolverNode,
     Route,
     RouterNode,
@@ -24,8 +26,18 @@ from raftstate.model.proxy.plan import (
 )
 from raftstate.model.rows.intention import HeaderMatch
 
-DEFAULT_RETRY: EnvoyConfig = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
-"""Retries only requests that cannot have reached an app."""
+_NOT_DELIVERED = ("connect-failure", "refused-stream", "reset-before-request")
+_OTHER_INSTANCE = extension(
+    "envoy.retry_host_predicates.previous_hosts",
+    "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate",
+)
+DEFAULT_RETRY: EnvoyConfig = {
+    "retry_on": ",".join(_NOT_DELIVERED),
+    "num_retries": 2,
+    "retry_host_predicate": [_OTHER_INSTANCE],
+    "host_selection_retry_max_attempts": 20,
+}
+"""Retries only requests that cannot have reached an app. A retry prefers another instance."""
 _BAD_REWRITE = {"status": 400, "body": {"inline_string": "the rewritten path could belong to another route"}}
 
 
@@ -72,8 +84,11 @@ def http_routes(plan: Plan, upstream: str) -> list[EnvoyConfig]:
     if isinstance(node, RouterNode):
         routes: list[EnvoyConfig] = []
         for position, route in enumerate(node.routes):
-            rejected = rejected_before(route, node.routes[:position])
-            routes += ({"match": http_match(match), "direct_response": _BAD_REWRITE} for match in rejected)
+            for match, alias in rejected_before(route, node.routes[:position]):
+                rule = http_match(match)
+                if alias:
+                    rule.setdefault("dynamic_metadata", []).append(alias_matches(route.match.path_prefix, alias))
+                routes.append({"match": rule, "direct_response": _BAD_REWRITE})
             routes.append(_route(plan, upstream, route))
         return routes
     return [_route(plan, upstream, Route(match=Match(), next_node=plan.start))]
@@ -89,7 +104,9 @@ def _route(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
     return {
         "match": http_match(route.match),
         "route": action,
-        **_headers(route.request_headers, route.response_headers),
+        # Envoy would apply these after those of a split, so each split has them instead.
+        **({} if "weighted_clusters" in action else _headers("request", route.request_headers)),
+        **_headers("response", route.response_headers),
     }
 
 
@@ -100,7 +117,8 @@ def _destination(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
             {
                 "name": node_cluster(upstream, split.next_node),
                 "weight": _weight(split.weight),
-                **_headers(split.request_headers, split.response_headers),
+                **_headers("request", route.request_headers, split.request_headers),
+                **_headers("response", split.response_headers),
             }
             for split in node.splits
         ]
@@ -153,7 +171,7 @@ def http_match(match: Match) -> EnvoyConfig:
     if headers:
         rule["headers"] = headers
     if match.query_param:
-        rule["query_parameters"] = [_query(item) for item in match.query_param]
+        rule["dynamic_metadata"] = [parameter_matches(item) for item in match.query_param]
     return rule
 
 
@@ -163,60 +181,52 @@ def _header(condition: HeaderMatch) -> EnvoyConfig:
         rule |= {"invert_match": True, "treat_missing_header_as_empty": not condition.present}
     if condition.present:
         return {**rule, "present_match": True}
-    kind = next(
-        kind
-        for kind in ("exact", "prefix", "suffix", "contains", "regex")
-        if getattr(condition, kind) or kind == "regex"
-    )
-    value = getattr(condition, kind)
-    if kind == "regex":
-        return {**rule, "string_match": {"safe_regex": {"regex": ("(?i)" if condition.ignore_case else "") + value}}}
-    return {**rule, "string_match": {kind: value, "ignore_case": condition.ignore_case}}
-
-
-def _query(condition: QueryCondition) -> EnvoyConfig:
-    if condition.regex:
-        return {"name": condition.name, "string_match": {"safe_regex": {"regex": condition.regex}}}
-    if condition.exact:
-        return {"name": condition.name, "string_match": {"exact": condition.exact}}
-    return {"name": condition.name, "present_match": True}
+    return {**rule, "string_match": value_matcher(with_protocol_case(condition))}
 
 
 def _rewrite(route: Route) -> EnvoyConfig:
+    """Return the rewrite that joins the new prefix and the rest as :func:`proxy.http.rewrite.rewrite_target` does."""
+    prefix = route.match.path_prefix
+    substitution = route.prefix_rewrite.replace("\\", "\\\\")
     if route.match.path_regex:
-        pattern = ("(?i)" if route.match.case_insensitive else "") + route.match.path_regex
-        substitution = route.prefix_rewrite.replace("\\", "\\\\")
-        return {"regex_rewrite": {"pattern": {"regex": pattern}, "substitution": substitution}}
-    return {"prefix_rewrite": route.prefix_rewrite}
+        pattern = "^.+"
+    elif prefix and route.prefix_rewrite.endswith("/"):
+        pattern = f"(?i)^{re.escape(prefix)}/?"
+    elif prefix.endswith("/"):
+        pattern = f"(?i)^{re.escape(prefix[:-1])}(?:/$|/?(/))"
+        substitution += r"\1"
+    else:
+        return {"prefix_rewrite": route.prefix_rewrite}
+    return {"regex_rewrite": {"pattern": {"regex": pattern}, "substitution": substitution}}
 
 
 def _retry(route: Route) -> EnvoyConfig:
-    reasons = list(route.retry_on)
-    if route.retry_on_connect_failure and "connect-failure" not in reasons:
-        reasons.append("connect-failure")
+    reasons = [*route.retry_on, *_NOT_DELIVERED]
     if route.retry_on_status_codes:
         reasons.append("retriable-status-codes")
-    if not reasons:
-        return {**DEFAULT_RETRY, "num_retries": route.num_retries or DEFAULT_RETRY["num_retries"]}
-    rule: EnvoyConfig = {"retry_on": ",".join(reasons), "num_retries": route.num_retries or 1}
+    rule = DEFAULT_RETRY | {"retry_on": ",".join(dict.fromkeys(reasons))}
+    if route.num_retries:
+        rule["num_retries"] = route.num_retries
     if route.retry_on_status_codes:
         rule["retriable_status_codes"] = list(route.retry_on_status_codes)
     return rule
 
 
-def _headers(request: HeaderChange, response: HeaderChange) -> EnvoyConfig:
-    rule: EnvoyConfig = {}
-    for side, change in (("request", request), ("response", response)):
-        rows: list[dict[str, Any]] = [
-            {"header": {"key": key, "value": value.replace("%", "%%")}, "append_action": action}
-            for action, pairs in (("OVERWRITE_IF_EXISTS_OR_ADD", change.set), ("APPEND_IF_EXISTS_OR_ADD", change.add))
-            for key, value in pairs.items()
-        ]
-        if rows:
-            rule[f"{side}_headers_to_add"] = rows
-        if change.remove:
-            rule[f"{side}_headers_to_remove"] = list(change.remove)
-    return rule
+def _headers(side: str, *changes: HeaderChange) -> EnvoyConfig:
+    """Return the fields that apply changes to a request or response in order. Envoy removes before it adds."""
+    rows: list[EnvoyConfig] = []
+    for change in changes:
+        removed = {name.lower() for name in (*change.remove, *change.set)}
+        rows = [row for row in rows if row["header"]["key"].lower() not in removed]
+        rows += [_added(key, value, "OVERWRITE_IF_EXISTS_OR_ADD") for key, value in change.set.items()]
+        rows += [_added(key, value, "APPEND_IF_EXISTS_OR_ADD") for key, value in change.add.items()]
+    fields = {"add": rows, "remove": [name for change in changes for name in change.remove]}
+    return {f"{side}_headers_to_{verb}": items for verb, items in fields.items() if items}
+
+
+def _added(name: str, value: str, action: str) -> EnvoyConfig:
+    row = {"header": {"key": name, "value": value.replace("%", "%%")}, "append_action": action}
+    return row if value else {**row, "keep_empty_value": True}
 
 
 def _weight(percent: float) -> int:

@@ -9,7 +9,18 @@ from contextlib import contextmanager, nullcontext
 
 import msgspec
 
-from node.api.envoy import clusters, ejection, listeners, outbound, plaintext, rbac, redirection, tcp_proxies, types
+from node.api.envoy import (
+    clusters,
+    ejection,
+    listeners,
+    outbound,
+    plaintext,
+    rbac,
+    redirection,
+    tcp_proxies,
+    types,
+    uploads,
+)
 from node.api.envoy.callers import DEFAULT_CALLER, CallerChain
 from node.api.envoy.failures import CompileFailures
 from node.api.envoy.remote_callers import RemoteChains
@@ -66,6 +77,7 @@ def resources(
             mesh["filter_chains"] += _add_remote_callers(own, remote, report_denials=reports)
             if marks_dead_app:
                 ejection.mark_dead_app(mesh)
+            mesh["filter_chains"] += uploads.chains_for(mesh["filter_chains"])
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
             own[types.LISTENER] = {types.MESH_LISTENER: mesh, **plaintext.plaintext_listeners(snapshot, report=logs)}

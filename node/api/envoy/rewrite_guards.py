@@ -23,29 +23,38 @@ _NOTHING = rf"(?:.*{_SLASH}{_DOTS}{_PARAMETERS}{_SLASH})?(?:{_DOT}?{_PARAMETERS}
 """Segments that an app may drop."""
 _IGNORED = "(?i:%[01].|%7f|%f[5-f])*"
 """Control characters and invalid bytes."""
+_IRREGULAR = r"/\.?/.*|(?:[^/].*)?[%;\\].*|[^/].*/[/.].*|\.\.?(?:/.*)?"
+"""What may follow a prefix without a final slash, and has more aliases than the one with that slash inserted."""
 _LITERAL_START = re.compile(r"\^?((?:[\w/-](?![?*+{]))*)(.*)", re.ASCII | re.DOTALL)
 _ESCAPE_OR_CLASS = re.compile(r"\\.|\[\^?\]?(?:\[:\w+:\]|\\.|[^\]\\])*\]")
 _INNERMOST_GROUP = re.compile(r"\([^()]*\)")
 
 
-def rejected_before(route: Route, earlier: Sequence[Route]) -> Iterator[Match]:
-    """Yield what to reject ahead of a route. ``earlier`` are the routes that take precedence over it."""
+def rejected_before(route: Route, earlier: Sequence[Route]) -> Iterator[tuple[Match, str]]:
+    """Yield what to reject ahead of a route. ``earlier`` are the routes that take precedence over it.
+
+    With each match comes a pattern that the path's alias must match too (`route_view.alias_matches`), or ``""``.
+    """
     match = route.match
     prefix = route.match.path_prefix
     if not prefix or not route.prefix_rewrite:
         return
-    yield replace(match, path_prefix="", path_regex=re.escape(prefix) + _TRAVERSAL)
+    yield replace(match, path_prefix="", path_regex=re.escape(prefix) + _TRAVERSAL), ""
     for other in earlier:
         rest = _skipping(route, other.match)
         own, others = ({method.upper() for method in item.methods} for item in (match, other.match))
         methods = own & others if own and others else own | others
         if rest and (methods or not own) and replace(other, match=match) != route:
-            yield Match(
+            both = Match(
                 path_regex=_group(re.escape(prefix), match) + _group(rest, other.match),
                 header=match.header + other.match.header,
                 query_param=match.query_param + other.match.query_param,
                 methods=tuple(sorted(methods)),
             )
+            yield both, ""
+            if rest == _IRREGULAR:
+                alias = _group(other.match.path_regex, other.match)
+                yield replace(both, path_regex=_group(re.escape(prefix), match) + "[^/].*"), alias
 
 
 def _group(pattern: str, match: Match) -> str:
@@ -63,7 +72,7 @@ def _skipping(route: Route, other: Match) -> str:
     if not fold(literal).startswith(fold(parent)):
         if other.path_regex and joins_segments and fold(parent).startswith(fold(literal)):
             # Any path below the prefix may match, so only the regular ones are safe.
-            return r"\.?/.*" if parent == route.match.path_prefix else r"[^/].*|/\.?/.*"
+            return r"\.?/.*" if parent == route.match.path_prefix else _IRREGULAR
         return ""
     rest = literal[len(parent) :]
     if not rest and not other.path_regex:

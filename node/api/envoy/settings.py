@@ -11,7 +11,7 @@ from typing import Any
 
 from node.api.envoy import ejection, messages
 from node.api.envoy.types import EnvoyConfig, is_http
-from proxy.clusters.balancer_options import PEAK_EWMA, ROUND_ROBIN, BalancerOptions
+from proxy.clusters.balancer_options import MAGLEV, PEAK_EWMA, RING_HASH, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.settings import UpstreamSettings
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpstream
@@ -95,6 +95,8 @@ class ClusterSettings:
         options = self._options
         failures = min(options.failures_to_eject, 2**32 - 1)
         enforcing_percent = round(options.enforced_share * 100)
+        by_hash = options.policy in (RING_HASH, MAGLEV)
+        defaults = ejection.default_detection(has_failover=self._has_failover, by_hash=by_hash)
         return {
             "split_external_local_origin_errors": True,
             "consecutive_local_origin_failure": failures,
@@ -112,7 +114,7 @@ class ClusterSettings:
             "always_eject_one_host": True,
             # A passing check (node.api.envoy.envoy_health_checks) does not show that the instance can be reached.
             "successful_active_health_check_uneject_host": False,
-            **(ejection.default_detection(has_failover=self._has_failover) if self._ejects_by_default else {}),
+            **(defaults if self._ejects_by_default else {}),
         }
 
     def priorities(self, groups: Sequence[Sequence[Endpoint]]) -> tuple[list[list[Endpoint]], int]:
@@ -161,9 +163,9 @@ def circuit_breakers(
     return {"thresholds": [threshold]}
 
 
-def configured_timeout(sidecar: SidecarSelf, name: str, default_s: float = 0.0) -> str:
+def configured_timeout(setting_ms: float, default_s: float = 0.0) -> str:
     """Return a duration that is configured in milliseconds, such as ``local_connect_timeout_ms``."""
-    timeout_ms = as_uint32(sidecar.config.get(name))
+    timeout_ms = as_uint32(setting_ms)
     return seconds(timeout_ms / 1000 if timeout_ms else default_s)
 
 
@@ -174,7 +176,7 @@ def exact_balance(setting: object) -> EnvoyConfig:
 
 def local_app_circuit_breakers(sidecar: SidecarSelf) -> EnvoyConfig:
     """Return the limit of connections to the app (``max_inbound_connections``)."""
-    return circuit_breakers(max_connections=as_uint32(sidecar.config.get("max_inbound_connections")) or None)
+    return circuit_breakers(max_connections=as_uint32(sidecar.settings.max_inbound_connections) or None)
 
 
 def tracing_fields(sidecar: SidecarSelf) -> EnvoyConfig:
@@ -184,14 +186,14 @@ def tracing_fields(sidecar: SidecarSelf) -> EnvoyConfig:
     every request needs one.
     """
     tracing = custom_message(sidecar, "envoy_listener_tracing_json")
-    if tracing is None and not sidecar.config.get("envoy_tracing_json"):
+    if tracing is None and not sidecar.settings.envoy_tracing_json:
         return {}
     return {"tracing": tracing or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
 
 
 def custom_message(sidecar: SidecarSelf, name: str) -> EnvoyConfig | None:
     """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
-    message = messages.parse_custom_message(name, str(sidecar.config.get(name) or ""))
+    message = messages.parse_custom_message(name, getattr(sidecar.settings, name))
     return None if message is None else dict(message)
 
 

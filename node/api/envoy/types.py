@@ -44,16 +44,16 @@ EXPOSED = "exposed:"
 """Name prefix of the listeners and clusters for exposed paths. The port follows."""
 REVOKED_RBAC = "revoked"
 NETWORK_RBAC = "intentions"
-HTTP_RBAC = "intentions-http"
-JOINED_HEADERS = "joined-headers"
+HTTP_RBAC = "intentions-requests"
+"""Up to release 0.9.0 it had another name, so these rules never run in a filter chain without `REQUEST_VIEW`."""
+REQUEST_VIEW = "request-view"
 JWT_AUTHN = "tokens"
-"""The filters that prepare the metadata for header and JWT permissions."""
+"""The filters that prepare the metadata for permissions."""
 REMOVE_CLAIMS = "remove-claim-headers"
 RESTORE_CLAIMS = "restore-claim-headers"
 
 NETWORK_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.network.rbac.v3.RBAC"
 HTTP_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.http.rbac.v3.RBAC"
-JOINED_HEADERS_TYPE = _PREFIX + "envoy.extensions.filters.http.header_to_metadata.v3.Config"
 JWT_AUTHN_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication"
 TCP_PROXY_TYPE = _PREFIX + "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
 LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
@@ -89,6 +89,25 @@ def extension(name: str, kind: str, **fields: Any) -> EnvoyConfig:
 def ecds_filter(name: str, type_url: str) -> EnvoyConfig:
     """Return a filter whose configuration is a resource of its own."""
     return {"name": name, "config_discovery": {"config_source": ADS, "type_urls": [type_url]}}
+
+
+def header_matches(name: str, regex: str) -> EnvoyConfig:
+    """Return a predicate about a request's header, for `state_filter`."""
+    header = extension(name, "envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=name)
+    return {"single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": regex}}}}
+
+
+def state_filter(name: str, predicate: EnvoyConfig, state: EnvoyConfig) -> EnvoyConfig:
+    """Return an HTTP filter that gives some requests a filter state, which selects their upstream connections."""
+    skip = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
+    others = {"predicate": {"not_matcher": predicate}, "on_match": {"action": skip}}
+    kind = "envoy.extensions.filters.http.set_filter_state.v3.Config"
+    return extension(
+        name,
+        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+        xds_matcher={"matcher_list": {"matchers": [others]}},
+        extension_config=extension("own-connection", kind, on_request_headers=[state]),
+    )
 
 
 def address(host: str, port: int) -> EnvoyConfig:

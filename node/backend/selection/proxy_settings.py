@@ -1,4 +1,4 @@
-"""Builds a sidecar's configuration from its registration and configuration entries, and converts the instances of a
+"""Builds the settings of a sidecar's upstreams from its registration and entries, and converts the instances of a
 target to endpoints. Does no I/O.
 
 The registration takes precedence over ``service-defaults``, which takes precedence over ``proxy-defaults``.
@@ -12,22 +12,15 @@ from typing import Any
 import msgspec
 
 from raftstate.entries import BadEntry, exposed_by
-from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY
 from raftstate.model.proxy.expose import ExposedPath
 from raftstate.model.proxy.plan import Plan, RouterNode, Target
 from raftstate.model.proxy.protocol import protocol_of
-from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream, settings_of
+from raftstate.model.proxy.settings import normalize_config
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, InstanceHealth
 from raftstate.model.rows.intention import ENFORCE, MODE_KEY, MODES
 from raftstate.model.values.filter import BadFilter, compile_filter
 
-_SIDECAR_FIELDS = {
-    "MaxInboundConnections": "max_inbound_connections",
-    "LocalConnectTimeoutMs": "local_connect_timeout_ms",
-    "LocalRequestTimeoutMs": "local_request_timeout_ms",
-    "BalanceInboundConnections": "balance_inbound_connections",
-    "CallerAddress": CALLER_ADDRESS_KEY,
-}
 _LIMITS = {
     "MaxConnections": "max_connections",
     "MaxPendingRequests": "max_pending_requests",
@@ -41,15 +34,7 @@ _PASSIVE = {
     "BaseEjectionTime": "base_ejection_time",
 }
 """Fields of entries, and their names in an upstream's ``config``."""
-_DURATION_KEYS = ("interval", "base_ejection_time")
 Entry = Mapping[str, Any]
-
-
-def sidecar_config(config: dict[str, Any], defaults: Entry | None, proxy_defaults: Entry | None) -> dict[str, Any]:
-    """Return the configuration of a service's own sidecar."""
-    values = {name: defaults[field] for field, name in _SIDECAR_FIELDS.items() if defaults and defaults.get(field)}
-    global_config = proxy_defaults.get("Config") if proxy_defaults else None
-    return {**normalize_config(global_config or {}), **values, **config}
 
 
 def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None, peer: str = "") -> dict[str, Any]:
@@ -95,23 +80,6 @@ def with_gateway_limits(
 
 def _gateway_part(limits: Entry) -> dict[str, Any]:
     return _upstream_part({"Limits": limits, "PassiveHealthCheck": limits.get("PassiveHealthCheck")})
-
-
-def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Normalize a registered configuration, which Consul also decodes loosely.
-
-    Single-item lists from HCL blocks become objects, names become lower case, and numeric strings become numbers.
-    """
-    normalized = {}
-    for name, value in settings_of(config).items():
-        if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
-            value = value[0]
-        if isinstance(value, Mapping):
-            value = normalize_config(value)
-        elif isinstance(value, str) and value.isascii() and value.isdigit() and name not in _DURATION_KEYS:
-            value = int(value)
-        normalized[name] = value
-    return normalized
 
 
 def _merged(base: dict[str, Any], override: dict[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import msgspec
 
 from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, caller_address_problem
 from raftstate.model.proxy.expose import Expose
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.settings import settings_of
 from raftstate.model.proxy.transparent import MODES
 from raftstate.model.rows.catalog import ServiceProxy, TransparentProxy, Upstream, with_distinct_labels
 from raftstate.model.rows.mesh_gateway import GATEWAY_MODES, MeshGatewayConfig, RegisteredModes

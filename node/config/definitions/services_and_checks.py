@@ -10,8 +10,10 @@ from typing import Any, ClassVar
 import msgspec
 
 from node.config.definitions.check_targets import parse_url, split_host_port
+from node.config.definitions.probe_fields import ProbeFields
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.input.consul_json import Duration
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS, extra_address_problem
 from raftstate.model.rows.catalog import (
     ALL_GATEWAYS,
@@ -49,7 +51,7 @@ class BadDefinition(ValueError):
     """An invalid definition. The HTTP API responds with status 400 and this message."""
 
 
-class CheckDefinition(Wire, frozen=True):
+class CheckDefinition(ProbeFields, frozen=True):
     """A health check. Exactly one type of check is set."""
 
     aliases: ClassVar[Mapping[str, str]] = {"ScriptArgs": "Args", "ID": "CheckID", "Alias": "AliasService"}
@@ -64,30 +66,12 @@ class CheckDefinition(Wire, frozen=True):
     status: str = ""
     """Status before the first run; critical when empty."""
     args: tuple[str, ...] = ()
-    http: Name = ""
-    method: str = ""
-    header: dict[str, list[str]] = {}
-    body: str = ""
-    disable_redirects: bool = False
-    tcp: Name = ""
-    tcp_use_tls: bool = False
-    udp: Name = ""
-    grpc: Name = ""
-    grpc_use_tls: bool = False
-    h2ping: Name = ""
-    h2ping_use_tls: bool = True
     alias_node: Name = ""
     alias_service: Name = ""
     ttl: Duration = 0.0
     interval: Duration = 0.0
     timeout: Duration = 0.0
-    tls_server_name: str = ""
-    tls_skip_verify: bool = False
-    success_before_passing: int = 0
-    failures_before_warning: int = 0
-    failures_before_critical: int = 0
     deregister_critical_service_after: Duration = 0.0
-    output_max_size: int = 4096
     sidecar: bool = False
     """Whether the check's status reflects a sidecar's configuration stream."""
 
@@ -401,7 +385,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
 
 def _listener_address(proxy: ProxyDefinition, address: str, port: int, node_address: str) -> str:
     """Return the address at which the local agent reaches a sidecar's mesh listener."""
-    host = listen_address(proxy.config, address, node_address)
-    bind_port = proxy.config.get("bind_port")
-    number = bind_port if isinstance(bind_port, int) and bind_port else port
+    settings = resolve_settings(proxy.config)
+    host = listen_address(settings.bind_address, address, node_address)
+    number = settings.bind_port or port
     return host_port({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), number)

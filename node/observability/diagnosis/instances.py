@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 
 from node.backend.selection.external_checks import EXTERNAL_NODE, is_set
 from node.observability.traffic import older
-from raftstate.model.proxy.sidecar import ProbeResult, settings_of
+from raftstate.model.proxy.settings import resolve_settings
+from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, facts_in
 from raftstate.model.rows.catalog import (
     ALIAS_CHECK_SUFFIX,
@@ -261,6 +262,6 @@ def _gateway_arguments(gateway: ServiceInstance, proxies: Sequence[InstanceHealt
     if gateway.kind == KIND_MESH_GATEWAY:
         return [*words, "-kind", "mesh"]
     proxy = proxies[0].service.proxy if proxies else None
-    if proxy is not None and (address := settings_of(proxy.config).get("bind_address")):
-        words += "-bind-address", str(address)
+    if proxy is not None and (address := resolve_settings(proxy.config).bind_address):
+        words += "-bind-address", address
     return words

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.values.address import LOOPBACK, WILDCARD_ADDRESSES, listen_address
 
 
@@ -28,10 +29,10 @@ def public_address(config: Mapping[str, Any], host: str, port: int, node_address
     ``config`` is the proxy's configuration; its ``bind_address`` and ``bind_port`` take precedence. ``host`` may be
     empty, and ``port`` may be 0.
     """
-    bind_port = int(config.get("bind_port") or 0)
+    settings = resolve_settings(config)
     return PublicAddress(
-        host=listen_address(config, host, node_address),
-        port=bind_port or port,
+        host=listen_address(settings.bind_address, host, node_address),
+        port=settings.bind_port or port,
         registered_host="" if host in WILDCARD_ADDRESSES else host,
-        registered_port=port if bind_port else 0,
+        registered_port=port if settings.bind_port else 0,
     )

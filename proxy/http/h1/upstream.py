@@ -428,6 +428,7 @@ class UpstreamConnection(ChannelProtocol):
                     raise BadResponse("the app sent an unsolicited 101 response")
                 if not parser.should_upgrade():
                     raise BadResponse("the app switched protocols without Connection: upgrade")
+                self._owner.response_head(self, head)  # no route retries this status
                 self._out.append(head.serialize(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
                 return
             self._informational = True

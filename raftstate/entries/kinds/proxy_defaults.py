@@ -15,17 +15,11 @@ from raftstate.entries.schema import Entry, Problems, Schema
 from raftstate.entries.transparent import transparent_problems
 from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, NO_LOCALITY, is_non_default
 from raftstate.model.levels import RequiredLevel
-from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, caller_address_problem
 from raftstate.model.proxy.plan import PROTOCOLS
-from raftstate.model.proxy.sidecar import settings_of
-from raftstate.model.proxy.transparent import DNS_PORT_KEY
+from raftstate.model.proxy.settings import DECLARED, NUMBERS, resolve_settings, settings_of
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.suggestions import most_similar
 
-_NUMBERS = (
-    "max_inbound_connections", "handshake_timeout_ms", "local_connect_timeout_ms", "local_request_timeout_ms",
-    "peer_timeout_ms", DNS_PORT_KEY,
-)  # fmt: skip
 _JSON = (
     "envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json",
     "envoy_listener_tracing_json", "envoy_local_cluster_json", "envoy_public_listener_json",
@@ -36,15 +30,7 @@ _ENVOY = (
     "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_stats_flush_interval",
     "envoy_stats_tags", "envoy_statsd_url", *_JSON,
 )  # fmt: skip
-_CONFIG = (
-    "protocol",
-    "bind_address",
-    "bind_port",
-    "balance_inbound_connections",
-    CALLER_ADDRESS_KEY,
-    *_NUMBERS,
-    *_ENVOY,
-)
+_CONFIG = tuple(dict.fromkeys((*DECLARED, *_ENVOY)))
 """The ``Config`` keys that sidecars read."""
 GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
 """Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
@@ -118,9 +104,12 @@ class GlobalEntry(Entry, frozen=True):
                 yield at, "is not valid JSON"
             if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):
                 yield at, CONNECTION_BALANCE[0]
-            if key == CALLER_ADDRESS_KEY and (problem := caller_address_problem(value)):
+            if key in DECLARED and (problem := DECLARED[key].problem(value)):
                 yield at, problem
-            if key in _NUMBERS and not _is_number(value):
+            if key == "bind_port":  # every release has accepted any value
+                if value and not resolve_settings(self.config).bind_port:
+                    warn(f"proxy-defaults: {at} is stored, but has no effect: it is not a port")
+            elif key in NUMBERS and not _is_number(value):
                 yield at, f"{value!r} is not a non-negative number"
 
 

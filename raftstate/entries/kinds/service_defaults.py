@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
@@ -18,8 +18,8 @@ from raftstate.entries.transparent import transparent_problems
 from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY
 from raftstate.entries.upstream_limits import Limits, PassiveHealthCheck
 from raftstate.model.levels import RequiredLevel
-from raftstate.model.proxy.caller_address import caller_address_problem
 from raftstate.model.proxy.plan import PROTOCOLS
+from raftstate.model.proxy.settings import DECLARED, ENTRY_FIELDS, NUMBERS, TYPES
 from raftstate.model.rows.ports import port_names_problem
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
@@ -83,17 +83,24 @@ def port_protocols(entry: Mapping[str, Any] | None) -> tuple[tuple[str, str], ..
     return tuple((item["Name"], item["Protocol"]) for item in ports if item.get("Protocol"))
 
 
-class DefaultsEntry(Entry, frozen=True):
+def _setting_field(key: str) -> tuple[str, type, Any]:
+    kind = int if key in NUMBERS else TYPES[key]
+    return key, kind, msgspec.field(default=kind(), name=ENTRY_FIELDS[key])
+
+
+if TYPE_CHECKING:
+    _WithProxySettings = Entry
+else:
+    _WithProxySettings = msgspec.defstruct("_WithProxySettings", map(_setting_field, ENTRY_FIELDS), bases=(Entry,))
+
+
+class DefaultsEntry(_WithProxySettings, frozen=True):
     """``service-defaults``"""
 
     protocol: str = ""
     upstream_config: UpstreamConfig | None = None
-    max_inbound_connections: int = 0
-    local_connect_timeout_ms: int = 0
-    local_request_timeout_ms: int = 0
     max_request_headers_kb: int = msgspec.field(default=0, name="MaxRequestHeadersKB")
     mode: str = ""
-    balance_inbound_connections: str = ""
     external_sni: str = msgspec.field(default="", name="ExternalSNI")
     mutual_tls_mode: str = ""
     mesh_gateway: dict[str, Any] | None = None
@@ -106,10 +113,12 @@ class DefaultsEntry(Entry, frozen=True):
     """A Lictor extension: the mesh callers whose ``X-Forwarded-For`` is trusted, in addition to ingress gateways."""
     ports: tuple[PortDefaults, ...] | None = None
     """A Lictor extension: the named ports whose protocol is not the service's."""
-    caller_address: str = ""
-    """A Lictor extension; see `raftstate.model.proxy.caller_address`."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"trust_forwarded_for": 3, "ports": 3, "caller_address": 4}
+    field_levels: ClassVar[Mapping[str, int]] = {
+        "trust_forwarded_for": 3,
+        "ports": 3,
+        **{key: DECLARED[key].level for key in ENTRY_FIELDS if DECLARED[key].level},
+    }
     unsupported_fields = {
         "MeshGateway": MESH_GATEWAY,
         "BalanceInboundConnections": CONNECTION_BALANCE,
@@ -127,12 +136,8 @@ class DefaultsEntry(Entry, frozen=True):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
         if problem := port_names_problem([item.name for item in self.ports or ()]):
             yield "Ports", problem
-        for field, value in (
-            ("MaxInboundConnections", self.max_inbound_connections),
-            ("LocalConnectTimeoutMs", self.local_connect_timeout_ms),
-            ("LocalRequestTimeoutMs", self.local_request_timeout_ms),
-        ):
-            if value < 0:
+        for key, field in ENTRY_FIELDS.items():
+            if key in NUMBERS and getattr(self, key) < 0:
                 yield field, "must not be negative"
 
     def input_problems(self) -> Problems:
@@ -153,8 +158,9 @@ class DefaultsEntry(Entry, frozen=True):
         for number, caller in enumerate(self.trust_forwarded_for or ()):
             if not caller or "*" in caller or "@" in caller:
                 yield f"TrustForwardedFor[{number}]", "must name one calling service, which cannot be in a peer"
-        if problem := caller_address_problem(self.caller_address):
-            yield "CallerAddress", problem
+        for key, field in ENTRY_FIELDS.items():
+            if problem := DECLARED[key].problem(getattr(self, key)):
+                yield field, problem
         yield from exposed_problems({"Expose": self.expose})
         yield from tls_mode_problems(self.mutual_tls_mode)
         yield from transparent_problems(self.mode, self.transparent_proxy)

@@ -17,7 +17,7 @@ from raftstate.entries.lint.view import ClusterView, EntryChanges
 from raftstate.entries.references import EntryKey
 from raftstate.model.rows.intention import Intention
 
-__all__ = ["ClusterView", "EntryChanges", "warnings_about"]
+__all__ = ["WARNINGS_MAX", "ClusterView", "EntryChanges", "warnings_about"]
 
 WARNINGS_MAX = 50
 

@@ -11,7 +11,7 @@ A *call* is an HTTP request or a TCP connection.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -25,6 +25,7 @@ from raftstate.model.proxy.normalization import RequestNormalization
 from raftstate.model.proxy.plan import GatewayRoute, Node, Plan, ResolverNode, Target
 from raftstate.model.proxy.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.proxy.request_tests import MirrorCounts, RequestTests
+from raftstate.model.proxy.settings import ProxySettings, resolve_settings
 from raftstate.model.proxy.traffic import SidecarTraffic, Tap, TappedCall
 from raftstate.model.proxy.transparent import TransparentConfig
 from raftstate.model.rows.acme import AcmeChallenge
@@ -107,6 +108,11 @@ class SidecarSelf(Wire, frozen=True):
     """Where ``AccessLogs`` sends the built-in proxy's log: a file, ``/dev/stdout`` or ``/dev/stderr``."""
 
     @property
+    def settings(self) -> ProxySettings:
+        """The typed form of ``config``."""
+        return resolve_settings({**self.config, "protocol": self.protocol})
+
+    @property
     def local_ports(self) -> list[int]:
         """The numbers of all ports on which the app listens."""
         return sorted({self.local_port, *(item.port for item in self.ports)} - {0})
@@ -119,14 +125,13 @@ class SidecarSelf(Wire, frozen=True):
     @property
     def bind_port(self) -> int:
         """The port on which the mesh listener listens."""
-        port = settings_of(self.config).get("bind_port")
-        return port if isinstance(port, int) and 0 < port <= 65535 else self.public_port
+        return self.settings.bind_port or self.public_port
 
     @property
     def other_family_address(self) -> str:
         """The wildcard address of the IP family that ``listen_address`` lacks; empty if that is restricted."""
         host = self.listen_address
-        is_chosen = bool(settings_of(self.config).get("bind_address")) and host not in ("0.0.0.0", "::")
+        is_chosen = bool(self.settings.bind_address) and host not in ("0.0.0.0", "::")
         if not host or is_chosen or host == "::1" or host.startswith("127."):
             return ""
         return "0.0.0.0" if ":" in host else "::"
@@ -663,8 +668,3 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """True once it is deregistered. It keeps serving, and the stream continues, for the drain time."""
     count_calls: bool | None = None
     """Asks for `SidecarAck.open_calls`, once."""
-
-
-def settings_of(config: object) -> dict[str, Any]:
-    """Return a proxy's ``Config`` with lower-case keys, because Consul reads them case-insensitively."""
-    return {str(name).lower(): value for name, value in config.items()} if isinstance(config, Mapping) else {}

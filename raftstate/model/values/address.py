@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Mapping
 
 LOOPBACK = "127.0.0.1"
 WILDCARD_ADDRESSES = frozenset(("0.0.0.0", "::"))
@@ -29,15 +28,14 @@ def split_host_port(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
-def listen_address(config: Mapping[str, object], registered: str, node_address: str) -> str:
+def listen_address(bind_address: str, registered: str, node_address: str) -> str:
     """Return the address on which a proxy listens.
 
-    As in Consul, this is ``bind_address`` from ``config``, else the instance's ``registered`` address, else all
+    As in Consul, this is its ``bind_address``, else the instance's ``registered`` address, else all
     addresses of the host. ``node_address`` is the agent's address: if it is on loopback, the node is reachable only
     locally, and so are its sidecars.
     """
-    bind_address = config.get("bind_address")
-    if isinstance(bind_address, str) and bind_address:
+    if bind_address:
         return bind_address
     if registered not in WILDCARD_ADDRESSES and is_ip(registered):
         return registered

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from cli.commands.connect.envoy import find_binary
+from node.api.envoy import route_view
 from node.api.envoy.plan import http_match
 from node.api.envoy.types import address, typed
 from proxy.matching.conditions import Conditions, DecodedRequest
@@ -83,8 +84,12 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     manager = typed(
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix="routes",
-        route_config={"name": "routes", "virtual_hosts": hosts},
-        http_filters=[{"name": "router", "typed_config": router}],
+        route_config={
+            "name": "routes",
+            "virtual_hosts": hosts,
+            **route_view.code_for([{"match": http_match(match)} for match in MATCHES]),
+        },
+        http_filters=[route_view.FILTER, {"name": "router", "typed_config": router}],
     )
     chain = {"filters": [{"name": "http", "typed_config": manager}]}
     listener = {"name": "routes", "address": address("127.0.0.1", port), "filter_chains": [chain]}

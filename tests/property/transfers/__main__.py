@@ -1,7 +1,7 @@
 """Compare generated transfers, made directly and through Lictor.
 
 python -m tests.property.transfers --seeds 5000             # new seeds
-python -m tests.property.transfers --seeds 500 --envoy      # with Envoy as one of the two proxies
+python -m tests.property.transfers --seeds 500 --envoy      # with Envoy as one proxy, or both
 python -m tests.property.transfers --seeds 1 --start 7 -v   # one seed, with its case and the proxies' log
 """
 

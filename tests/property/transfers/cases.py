@@ -18,7 +18,7 @@ Protocol = Literal["stream", "http/1.0", "http/1.1", "h2"]
 Framing = Literal["length", "chunks", "trailers", "eof"]
 Route = Literal[
     "sidecars", "tcp-caller", "ingress", "ingress-tls", "terminating", "terminating-tls", "envoy-caller",
-    "envoy-callee",
+    "envoy-callee", "envoys",
 ]  # fmt: skip
 
 ROUTES: tuple[Route, ...] = (
@@ -26,7 +26,7 @@ ROUTES: tuple[Route, ...] = (
     "terminating-tls",
 )  # fmt: skip
 """With ``tcp-caller``, only the server's sidecar parses HTTP."""
-ENVOY_ROUTES: tuple[Route, ...] = ("envoy-caller", "envoy-callee")
+ENVOY_ROUTES: tuple[Route, ...] = ("envoy-caller", "envoy-callee", "envoys")
 SIZES = (0, 1, 3000, 3000, 70_000, 70_000, 300_000, 300_000, 1_000_000)
 HUGE = 6_000_000
 """More than the kernel buffers for one socket."""
@@ -170,6 +170,8 @@ def generate(seed: int, routes: tuple[Route, ...] = ROUTES) -> Case:
     has_one_call = stops_proxy or case.client in ("stream", "http/1.0")
     earlier = [_ordinary_call(rng, case) for _ in range(0 if has_one_call else rng.choice((0, 0, 1, 2)))]
     last = _last_call(rng, case)
+    if case.route in ENVOY_ROUTES and case.parses_http:
+        last = _within_envoys_limits(last)
     ends_abruptly = last.gives_up or last.request.cut or last.response.cut == "reset" or last.responds == "instead"
     if earlier and not (ends_abruptly or last.upgrades) and rng.random() < 0.5:
         case = replace(case, pipelines=True)
@@ -234,6 +236,16 @@ def _with_ending(rng: random.Random, case: Case, call: Call) -> Call:
     if 0.32 <= chance < 0.6 and has_upload:
         return replace(call, responds="instead", server_closes=True)
     return call
+
+
+def _within_envoys_limits(call: Call) -> Call:
+    """Avoid `Difference.HALF_CLOSE` and `Difference.INTERIM_RESPONSES`."""
+    return replace(
+        call,
+        half_closes=False,
+        responds="after" if call.upgrades else call.responds,
+        expects_continue=call.expects_continue and call.responds != "instead",
+    )
 
 
 def _with_paces(rng: random.Random, case: Case) -> Case:

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from tests.property.transfers import http1, http2
-from tests.property.transfers.cases import Case, Event, Observations, Pace
+from tests.property.transfers.cases import ENVOY_ROUTES, Case, Event, Observations, Pace
 from tests.property.transfers.envoy import Envoy
 from tests.property.transfers.paths import Proxies, alpn_of, certificates, proxies
 from tests.property.transfers.wire import Wire, meanwhile, new_socket
@@ -144,7 +144,8 @@ def _summary(case: Case, seen: Observations) -> dict[str, object]:
     """Return what must be equal. A reset discards the data in transit, so its extent is left to chance."""
     summary: dict[str, object] = {}
     # Envoy drops what it has buffered when Lictor resets a truncated response.
-    drops_buffer = case.route == "envoy-caller" and bool(case.calls[-1].response.cut)
+    envoy_parses = case.route in ENVOY_ROUTES and case.parses_http  # `Difference.TRUNCATED_RESPONSE`
+    drops_buffer = (case.route == "envoy-caller" or envoy_parses) and bool(case.calls[-1].response.cut)
     for index, (call, request, response) in enumerate(zip(case.calls, seen.requests, seen.responses, strict=True)):
         if call.request.cut:
             summary[f"the end of request {index}"] = request.end

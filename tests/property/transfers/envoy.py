@@ -1,6 +1,6 @@
-"""One Envoy that relays TCP with the mesh's certificates, as the caller's sidecar and as the server's.
+"""One Envoy with the configuration that Lictor generates, as the caller's sidecar and as the server's.
 
-It does not parse HTTP, because the comparison would then report Envoy's differences from a direct connection.
+It serves each protocol on its own ports. What an agent would send as separate resources is inlined.
 """
 
 from __future__ import annotations
@@ -8,26 +8,40 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from cli.commands.connect.envoy import find_binary
+from node.api.envoy import types
+from node.api.envoy.callers import DEFAULT_CALLER, Caller, CallerChain
+from node.api.envoy.resources import Resources, resources
+from node.api.envoy.snapshot import Snapshot
+from node.processes.sidecar.envoy_bootstrap import RUNTIME
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
+from raftstate.model.rows.intention import Intention
+from tests.support.envoy.xds import make_snapshot
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.trust.certs import TestCA
 
-_TYPES = "type.googleapis.com/envoy.extensions."
+PROTOCOLS = ("tcp", "http", "http2")
 
 
 class Envoy:
-    """Forwards ``outbound_port`` to Lictor's mesh listener, and ``inbound_port`` to the server."""
+    """Forwards ``outbound_ports`` to Lictor's mesh listener or to itself, and ``inbound_ports`` to the server."""
 
     def __init__(self, ca: TestCA) -> None:
         self._ca = ca
-        self.outbound_port, self.lictor_port, self.inbound_port, self.server_port = free_ports(4)
+        self.lictor_port, self.server_port = free_ports(2)
+        self.inbound_ports = {protocol: free_ports(1)[0] for protocol in PROTOCOLS}
+        self.outbound_ports = {key: free_ports(1)[0] for key in product(("envoy-caller", "envoys"), PROTOCOLS)}
         self.pid = 0
 
     def is_busy(self) -> bool:
@@ -36,64 +50,80 @@ class Envoy:
         return any((thread / "stat").read_text().rpartition(") ")[2][0] in "RD" for thread in threads)
 
     def config(self) -> dict[str, Any]:
-        listeners = [
-            _listener(self.outbound_port, "lictor", {}),
-            _listener(self.inbound_port, "server", self._tls("Downstream", "site")),
-        ]
-        clusters = [
-            _cluster("lictor", self.lictor_port) | self._tls("Upstream", "web"),
-            _cluster("server", self.server_port),
-        ]
-        return {"static_resources": {"listeners": listeners, "clusters": clusters}}
-
-    def _tls(self, side: str, service: str) -> dict[str, Any]:
-        leaf = self._ca.leaf(service, f"{service}-1")
-        pair = {
-            "certificate_chain": {"inline_string": leaf.cert_pem},
-            "private_key": {"inline_string": leaf.private_key_pem},
+        upstreams = []
+        for (route, protocol), port in self.outbound_ports.items():
+            callee_port = self.inbound_ports[protocol] if route == "envoys" else self.lictor_port
+            site = Endpoint("node", "127.0.0.1", callee_port, "site", "site-1")
+            upstreams.append(SidecarUpstream(f"{route}-{protocol}", "site", "127.0.0.1", port, protocol, (site,)))
+        sidecars = {"web": resources(self._snapshot("web", "tcp", *upstreams), ())}
+        for protocol in PROTOCOLS:
+            chains = [CallerChain(Caller("web", "web-1"), 0), CallerChain(DEFAULT_CALLER, 0)]
+            sidecars[protocol] = resources(self._snapshot("site", protocol), chains, marks_dead_app=True)
+        static = {
+            section: [
+                _inlined(resource, own, prefix) | {"name": prefix + name}
+                for prefix, own in sidecars.items()
+                for name, resource in own[kind].items()
+            ]
+            for section, kind in (
+                ("listeners", types.LISTENER),
+                ("clusters", types.CLUSTER),
+                ("secrets", types.SECRET),
+            )
         }
-        context = {"tls_certificates": [pair], "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"}}
-        config = {"@type": f"{_TYPES}transport_sockets.tls.v3.{side}TlsContext", "common_tls_context": context}
-        return {"transport_socket": {"name": "tls", "typed_config": config}}
+        return {"static_resources": static, "layered_runtime": {"layers": [{"name": "own", "static_layer": RUNTIME}]}}
+
+    def _snapshot(self, service: str, protocol: str, *upstreams: SidecarUpstream) -> Snapshot:
+        own = replace(
+            make_snapshot(protocol=protocol).self,
+            service=service,
+            service_id=f"{service}-1",
+            trust_domain=self._ca.trust_domain,
+            public_port=self.inbound_ports[protocol],
+            local_port=self.server_port,
+        )
+        leaf = self._ca.leaf(service, own.service_id)
+        allow = Intention("web", "site", action="allow")
+        return make_snapshot(allow, self=own, leaf=leaf, roots=(self._ca.root_pem,), upstreams=upstreams)
 
 
-def _address(port: int) -> dict[str, Any]:
-    return {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}
-
-
-def _listener(port: int, cluster: str, tls: dict[str, Any]) -> dict[str, Any]:
-    relay = {"@type": f"{_TYPES}filters.network.tcp_proxy.v3.TcpProxy", "stat_prefix": cluster, "cluster": cluster}
-    return _address(port) | {"filter_chains": [{"filters": [{"name": "relay", "typed_config": relay}], **tls}]}
-
-
-def _cluster(name: str, port: int) -> dict[str, Any]:
-    endpoints = [{"lb_endpoints": [{"endpoint": _address(port)}]}]
-    return {"name": name, "connect_timeout": "60s", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+def _inlined(config: Any, own: Resources, prefix: str) -> Any:
+    """Replace references to discovered resources. ``prefix`` keeps the names of the sidecars apart."""
+    if isinstance(config, list):
+        return [_inlined(item, own, prefix) for item in config]
+    if not isinstance(config, dict):
+        return config
+    if "sds_config" in config:
+        return {"name": prefix + config["name"]}
+    config = dict(own[types.EXTENSION][config["name"]] if "config_discovery" in config else config)
+    if rds := config.pop("rds", None):
+        config["route_config"] = own[types.ROUTES][rds["route_config_name"]]
+    if config.pop("eds_cluster_config", None):
+        config |= {"type": "STATIC", "load_assignment": own[types.ENDPOINTS][config["name"]]}
+    if "cluster" in config:
+        config["cluster"] = prefix + config["cluster"]
+    return {key: _inlined(value, own, prefix) for key, value in config.items()}
 
 
 @contextmanager
 def running_envoy(ca: TestCA) -> Iterator[Envoy]:
     envoy = Envoy(ca)
-    flags = [
-        "--concurrency",
-        "1",
-        "--disable-hot-restart",
-        "-l",
-        "error",
-        "--config-yaml",
-        json.dumps(envoy.config()),
-    ]
-    with subprocess.Popen([find_binary(""), *flags]) as process:
+    with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+        json.dump(envoy.config(), file)
+        file.flush()
+        flags = ("--concurrency", "1", "--disable-hot-restart", "-l", "error", "-c", file.name)
+        process = subprocess.Popen([find_binary(""), *flags])
         try:
             envoy.pid = process.pid
             deadline = time.monotonic() + PATIENCE_S
-            while not _listens(envoy.inbound_port) or envoy.is_busy():
+            while not _listens(envoy.inbound_ports[PROTOCOLS[-1]]) or envoy.is_busy():
                 assert process.poll() is None, "Envoy has exited"
                 assert time.monotonic() < deadline, "Envoy does not listen"
                 time.sleep(0.05)
             yield envoy
         finally:
             process.kill()
+            process.wait()
 
 
 def _listens(port: int) -> bool:

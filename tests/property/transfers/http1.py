@@ -10,7 +10,7 @@ from tests.property.transfers.wire import Wire, meanwhile
 from tests.support.http.peers import Fields
 from tests.support.timing.socket_time import pause
 
-UPGRADE = b"connection: upgrade\r\nupgrade: echo\r\n"
+UPGRADE = b"connection: upgrade\r\nupgrade: tcp\r\n"
 CLOSE = b"connection: close\r\n"
 
 

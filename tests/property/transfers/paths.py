@@ -30,7 +30,7 @@ DRAIN_TIMEOUT_S = 1000.0
 
 @dataclass
 class Proxies:
-    """Lictor's proxies on a path. If Envoy is one of the two, both fields are the other."""
+    """Lictor's proxies on a path. If Envoy is one of the two, both fields are the other, or an idle one."""
 
     port: int
     caller: Member
@@ -120,11 +120,13 @@ async def proxies(case: Case, server_port: int, envoy: Envoy | None) -> AsyncIte
             site = await _callee(mesh, server_port, protocol)
             web = await _caller(mesh, site.endpoint, "tcp" if case.route == "tcp-caller" else protocol)
             yield Proxies(web.ports.upstreams["site"], web, site)
-        elif case.route == "envoy-caller":
+        elif case.route != "envoy-callee":
             site = await _callee(mesh, server_port, protocol, envoy.lictor_port)
-            yield Proxies(envoy.outbound_port, site, site)
+            yield Proxies(envoy.outbound_ports[case.route, protocol], site, site)
         else:
-            web = await _caller(mesh, Endpoint("node", "127.0.0.1", envoy.inbound_port, "site", "site-1"), protocol)
+            web = await _caller(
+                mesh, Endpoint("node", "127.0.0.1", envoy.inbound_ports[protocol], "site", "site-1"), protocol
+            )
             yield Proxies(web.ports.upstreams["site"], web, web)
 
 

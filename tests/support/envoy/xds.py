@@ -8,7 +8,6 @@ from typing import Any
 import re2
 
 from node.api.envoy import rbac
-from node.api.envoy.permissions import JOINED
 from node.api.envoy.snapshot import Snapshot
 from proxy.authz.request import Request
 from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpstream
@@ -92,18 +91,37 @@ def _permitted(rule: dict[str, Any], request: Request | None) -> bool:
     if kind == "not_rule":
         return not _permitted(value, request)
     assert request is not None, f"{kind} needs a request"
-    if kind == "url_path":
-        return _text(value["path"], request.target.partition("?")[0])
     if kind == "sourced_metadata":
-        wanted = value["metadata_matcher"]
-        assert wanted["filter"] == JOINED
-        joined = ",".join(_values(request, wanted["path"][0]["key"]))
-        return 0 < len(joined) <= 8192 and _text(wanted["value"]["string_match"], joined)
+        key, *rest = (item["key"] for item in value["metadata_matcher"]["path"])
+        stored = functools.reduce(lambda found, name: (found or {}).get(name), rest, _stored(request, key))
+        return stored is not None and _value(value["metadata_matcher"]["value"], stored)
     assert kind == "header", kind
     if value["name"] == ":method":
         return _text(value["string_match"], request.method)
     given = _values(request, value["name"])
     return bool(given) if value.get("present_match") else any(_text(value["string_match"], one) for one in given)
+
+
+def _stored(request: Request, key: str) -> Any:
+    """Return what `node.api.envoy.request_view` stores for ASCII text. Tests with a real Envoy run its code."""
+    if key == "path":
+        paths = zip((request.path, request.bare_path or request.path), request.encoded_paths(), strict=True)
+        full, bare = ({"text": path, "narrow": path, "encoded": encoded} for path, encoded in paths)
+        return None if request.ambiguity else {"known": True, "full": full, "bare": bare}
+    values = list(dict.fromkeys(map(bytes.decode, request.values(key.removeprefix("header ").encode()))))
+    if not values:
+        return {"known": True}
+    elements = values + [part.strip() for value in values for part in value.split(",")]
+    form = {"elements": elements, "lines": "\n".join([*values, ""])}
+    if len(values) <= 2:
+        form |= {"first": values[0], "last": values[-1]}
+    return {"known": True, "present": True, "text": form, "narrow": form}
+
+
+def _value(match: dict[str, Any], stored: Any) -> bool:
+    if "list_match" in match:
+        return any(_value(match["list_match"]["one_of"], item) for item in stored)
+    return stored is True if "bool_match" in match else _text(match["string_match"], stored)
 
 
 def _values(request: Request, name: str) -> list[str]:
@@ -112,6 +130,10 @@ def _values(request: Request, name: str) -> list[str]:
 
 def _text(match: dict[str, Any], text: str) -> bool:
     (kind, value), *_ = match.items()
+    if match.get("ignore_case"):
+        return _text({kind: value.lower()}, text.lower())
+    if kind == "suffix":
+        return text.endswith(value)
     if kind == "exact":
         return bool(text == value)
     if kind == "prefix":

@@ -55,11 +55,11 @@ def answers(address: str, program: Sequence[str] = LICTOR) -> bool:
 
 
 @contextlib.contextmanager
-def dev_agent(directory: Path, *flags: str) -> Iterator[str]:
+def dev_agent(directory: Path, *flags: str, program: Sequence[str] = LICTOR) -> Iterator[str]:
     """Run ``lictor agent -dev``; yield its address."""
     http, dns, server, grpc = free_ports(4)
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"
-    with AgentProcess(log, "-dev", "-hcl", ports, *flags):
+    with AgentProcess(log, "-dev", "-hcl", ports, *flags, program=program):
         wait_until(lambda: answers(f"127.0.0.1:{http}"), explain=log.read_text)
         yield f"127.0.0.1:{http}"

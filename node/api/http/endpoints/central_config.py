@@ -11,10 +11,11 @@ from aiohttp import web
 from node.api.http.requests.context import Context
 from node.backend.selection.new_defaults import as_looked_up
 from node.backend.selection.proxy_mode import with_mode
-from node.backend.selection.proxy_settings import sidecar_config, upstream_config
+from node.backend.selection.proxy_settings import upstream_config
 from raftstate.entries.affected import Entries
 from raftstate.entries.compiler import DEFAULTS
 from raftstate.model.proxy.protocol import default_protocol, protocol_of
+from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
 Entry = Mapping[str, Any]

@@ -11,6 +11,7 @@ from node.api.http.requests.body import IndexedBody
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest, OtherDatacenter, require_datacenter
 from node.api.http.writes.ids import uuid_of
+from node.config.definitions.probe_fields import PROBE_DURATIONS, ProbeFields
 from node.config.definitions.services_and_checks import ServiceAddress
 from raftstate.model.rows.catalog import STATUSES, Check, Node, ServiceInstance, Weights, with_default_ports
 from raftstate.model.values.clean import Address, Name, TaggedAddress
@@ -64,23 +65,11 @@ _NO_WEIGHTS = Weights(0, 0)
 """What Consul's Go client sends for a service without weights."""
 
 
-class DefinitionBody(Wire, frozen=True):
+class DefinitionBody(ProbeFields, frozen=True):
     """A check's definition. Agents use it to check external nodes; see `node.agent.external`."""
 
-    http: str = ""
-    header: dict[str, list[str]] = {}
-    method: str = ""
-    body: str = ""
-    disable_redirects: bool = False
-    tls_server_name: str = ""
-    tls_skip_verify: bool = False
-    tcp: str = ""
-    tcp_use_tls: bool = False
-    udp: str = ""
-    grpc: str = ""
-    grpc_use_tls: bool = False
-    h2ping: str = ""
     h2ping_use_tls: bool = False
+    """Unlike on an agent, as in Consul."""
     os_service: str = msgspec.field(default="", name="OSService")
     script_args: tuple[str, ...] = ()
     docker_container_id: str = msgspec.field(default="", name="DockerContainerID")
@@ -92,9 +81,6 @@ class DefinitionBody(Wire, frozen=True):
     timeout: str | int = ""
     deregister_critical_service_after: str | int = ""
     output_max_size: int = 0
-    success_before_passing: int = 0
-    failures_before_warning: int = 0
-    failures_before_critical: int = 0
 
     def stored(self) -> dict[str, Any]:
         """Return the fields that are set, under Consul's names. Raises BadRequest for a malformed duration."""
@@ -120,7 +106,7 @@ class DefinitionBody(Wire, frozen=True):
 
 _SHARED_FIELDS = ("interval", "timeout")
 """Fields that exist both on a check and in its definition."""
-_DURATIONS = {"TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter"}
+_DURATIONS = {"TTL", *PROBE_DURATIONS}
 
 
 class CheckBody(IndexedBody, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -12,18 +13,20 @@ import msgspec
 from node.api.http.reads.shared_datacenters import shared_services
 from node.api.http.requests.context import Context
 from node.api.http.writes.account_names import mesh_names
-from node.api.http.writes.envoy_warnings import envoy_warnings
+from node.api.http.writes.envoy_warnings import envoy_warnings, unfollowed_by_envoy
 from node.backend.acl.commands import config_permission
 from node.backend.selection.ports import declared_port_names
 from raftstate.acl import READ
 from raftstate.entries import INTENTIONS
+from raftstate.entries.consul_meanings import other_meanings
 from raftstate.entries.gateway_hosts import hosts_of_entry
 from raftstate.entries.gateway_routes import listing_of
 from raftstate.entries.ingress import INGRESS, routed_hosts
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
-from raftstate.entries.lint import ClusterView, warnings_about
+from raftstate.entries.lint import WARNINGS_MAX, ClusterView, warnings_about
 from raftstate.entries.port_uses import port_uses, undeclared
 from raftstate.model.rows.certificates import CARoots
+from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 
 
@@ -54,15 +57,30 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
     about_hosts = await _forbidden_hosts(ctx, _certificate_hosts(entries, stored))
     readable = {key: entry for key, entry in entries.items() if _may_read(ctx, *key)}
     about_envoy = await envoy_warnings(ctx, stored, readable, intentions)
+    about_meaning = await _other_meanings(ctx, entries, intentions)
     warnings = await warnings_with(set(services))
     if not warnings:
-        return [*about_ports, *about_hosts, *about_envoy]
+        return [*about_ports, *about_hosts, *about_envoy, *about_meaning]
     shared = await shared_services(ctx)  # a replicated entry may refer to a service of another datacenter
     if shared.results:
         warnings = await warnings_with(set(services).union(*shared.results.values()))
     if warnings and shared.unchecked:
         warnings.append(f"the services of datacenter {', '.join(shared.unchecked)} could not be checked")
-    return [*about_ports, *about_hosts, *about_envoy, *warnings]
+    return [*about_ports, *about_hosts, *about_envoy, *warnings, *about_meaning]
+
+
+async def _other_meanings(
+    ctx: Context, entries: dict[tuple[str, str], Any], intentions: list[Intention]
+) -> list[str]:
+    """Warn of the rules that Consul or Envoy reads differently."""
+    rows = {key: entry for key, entry in entries.items() if entry is not None}
+    for item in intentions:
+        rows["intention", f"{item.source_name} => {item.destination_name}"] = msgspec.to_builtins(item)
+    texts = (
+        text for key, fields in rows.items() for text in other_meanings(*key, fields, default_allow=ctx.default_allow)
+    )
+    in_consul = await asyncio.to_thread(list[str], islice(texts, WARNINGS_MAX))
+    return in_consul + await unfollowed_by_envoy(ctx, rows)
 
 
 def _certificate_hosts(

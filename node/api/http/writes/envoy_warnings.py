@@ -1,12 +1,14 @@
-"""Warns of writes that remove no access, but that Envoy can apply only by closing connections."""
+"""Warns of writes that Envoy cannot follow, or can apply only by closing connections that are still allowed."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from node.api.envoy.entry_differences import differences_in
 from node.api.http.requests.context import Context
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.entries.lint import WARNINGS_MAX
+from raftstate.model.proxy.settings import ALL, DECLARED, HTTP, INBOUND, INBOUND_HTTP, settings_of
 from raftstate.model.proxy.sidecar_facts import facts_in
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX, Check
 from raftstate.model.rows.intention import Intention
@@ -15,39 +17,26 @@ from raftstate.model.values.wording import join_names
 Entries = Mapping[tuple[str, str], Any]
 """By kind and name; None for a deleted one."""
 
-_ALL = "connections"
-_INBOUND = "inbound connections"
-_HTTP = "HTTP connections"
-_INBOUND_HTTP = "inbound HTTP connections"
 _CLOSED_BY_SETTING = {
     "proxy-defaults": {
-        "AccessLogs": _HTTP,
-        "Config.balance_inbound_connections": _INBOUND,
-        "Config.bind_address": _INBOUND,
-        "Config.bind_port": _INBOUND,
-        "Config.envoy_listener_tracing_json": _HTTP,
-        "Config.envoy_public_listener_json": _INBOUND,
-        "Config.envoy_tracing_json": _HTTP,
-        "Config.handshake_timeout_ms": _INBOUND,
-        "Config.local_request_timeout_ms": _INBOUND_HTTP,
-        "Config.protocol": _ALL,
-        "EnvoyExtensions": _INBOUND,
-        "Mode": _ALL,
-        "TransparentProxy.OutboundListenerPort": _ALL,
+        "AccessLogs": HTTP,
+        **{f"Config.{key}": item.closes for key, item in DECLARED.items() if item.closes},
+        "EnvoyExtensions": INBOUND,
+        "Mode": ALL,
+        "TransparentProxy.OutboundListenerPort": ALL,
     },
     "service-defaults": {
-        "BalanceInboundConnections": _INBOUND,
-        "EnvoyExtensions": _INBOUND,
-        "LocalRequestTimeoutMs": _INBOUND_HTTP,
-        "Mode": _ALL,
+        **{item.entry_field: item.closes for item in DECLARED.values() if item.entry_field and item.closes},
+        "EnvoyExtensions": INBOUND,
+        "Mode": ALL,
         "Protocol": "connections to it",
-        "TransparentProxy.OutboundListenerPort": _ALL,
-        "UpstreamConfig.Defaults.BalanceOutboundConnections": _ALL,
-        "UpstreamConfig.Defaults.Protocol": _ALL,
-        "UpstreamConfig.Overrides.BalanceOutboundConnections": _ALL,
-        "UpstreamConfig.Overrides.Protocol": _ALL,
+        "TransparentProxy.OutboundListenerPort": ALL,
+        "UpstreamConfig.Defaults.BalanceOutboundConnections": ALL,
+        "UpstreamConfig.Defaults.Protocol": ALL,
+        "UpstreamConfig.Overrides.BalanceOutboundConnections": ALL,
+        "UpstreamConfig.Overrides.Protocol": ALL,
     },
-    "mesh": {"HTTP.Incoming.RequestNormalization": _INBOUND_HTTP, "TLS.Incoming.ECDHCurves": _INBOUND},
+    "mesh": {"HTTP.Incoming.RequestNormalization": INBOUND_HTTP, "TLS.Incoming.ECDHCurves": INBOUND},
 }
 """The settings that `node.api.envoy.listeners` puts in a listener or a filter chain."""
 
@@ -79,7 +68,23 @@ async def envoy_warnings(
         current = await ctx.backend.query("intentions.match", {"by": "destination", "name": name})
         written = _features(item for item in intentions if item.destination_name == name)
         if added := sorted(written - _features(current.decode(list[Intention]))):
-            warnings.append(_warning(f"the first intention with {join_names(added)}", {name}, _INBOUND))
+            warnings.append(_warning(f"the first intention with {join_names(added)}", {name}, INBOUND))
+    return warnings
+
+
+async def unfollowed_by_envoy(ctx: Context, rows: Entries) -> list[str]:
+    """Return the warnings about settings that a running Envoy treats differently. ``rows`` include intentions."""
+    found = [
+        (kind, name, *item) for (kind, name), fields in rows.items() for item in differences_in(kind, name, fields)
+    ]
+    if not found:
+        return []
+    _, with_envoy = await _services_with_proxies(ctx)
+    warnings = []
+    for kind, name, at, row in found[:WARNINGS_MAX]:
+        service = rows[kind, name].get("DestinationService") or rows[kind, name].get("DestinationName") or name
+        if affected := with_envoy if kind in ("mesh", "service-router") else with_envoy & {service}:
+            warnings.append(f"{kind} {name!r}: {at}: the Envoy of {join_names(sorted(affected))} {row.envoy}")
     return warnings
 
 

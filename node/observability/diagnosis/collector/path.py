@@ -47,9 +47,10 @@ from proxy.message.headers import NO_HEADERS
 from raftstate.entries.destination import stored_destination
 from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.ingress_paths import IngressPath, filter_services
+from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.entries.kinds.request_tests import REQUEST_TESTS
-from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan, ResolverNode, RouterNode, SplitterNode, Target
-from raftstate.model.proxy.protocol import default_protocol, protocol_of
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan, ResolverNode, RouterNode, Split, SplitterNode, Target
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX, AppPort, Endpoint
 from raftstate.model.rows.catalog import (
     CRITICAL,
@@ -75,6 +76,8 @@ class _Split:
 
     percent: float
     targets: tuple[Target, ...]
+    request: RequestView | None = None
+    """The request in question, after the changes of its route and split."""
 
 
 def _local_splits(exported: Sequence[ExportedSplit]) -> list[_Split]:
@@ -227,7 +230,10 @@ class PathCollector:
             verdict = Verdict()
         else:
             service = next((target.service for target in active if not target.cluster), destination)
-            caller, verdict = await self._verdict_of_identities(service, callers, local_callees)
+            routed = next(
+                (split.request for split in splits if any(item.service == service for item in split.targets)), None
+            )
+            caller, verdict = await self._verdict_of_identities(service, callers, local_callees, routed)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
@@ -420,7 +426,7 @@ class PathCollector:
         """Return the named port at which an instance gets the calls, if it has named ports."""
         if (proxy := self._sidecars.get(callee)) is None or callee in self._pods:
             return None
-        protocol = protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp"
+        protocol = resolve_settings(proxy.config, defaults, proxy_defaults).protocol or "tcp"
         name = self._called_ports.get(callee) or self._port or default_port_name(proxy.local_service_ports)
         return next(
             (item for item in app_ports(proxy.local_service_ports, defaults, protocol) if item.name == name), None
@@ -449,7 +455,7 @@ class PathCollector:
         destination = self._destination.service
         if plan.error or not plan.nodes:
             return [_Split(100.0, (Target("", destination, port=self._port or msgspec.UNSET),))], ""
-        from proxy.router.routes import route_of  # imported late: agents do not route requests
+        from proxy.router.routes import as_routed, route_of  # imported late: agents do not route requests
 
         request = (
             RequestView(self._request_line[0].encode(), self._request_line[1].encode(), NO_HEADERS)
@@ -460,20 +466,29 @@ class PathCollector:
         name = route.next_node if route is not None else plan.start
         node = plan.nodes[name]
         routed_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
+        resolvers: list[tuple[float, object, Split | None]]
         if isinstance(node, SplitterNode):
-            resolvers = [(split.weight, plan.nodes[split.next_node]) for split in node.splits if split.weight]
+            resolvers = [(split.weight, plan.nodes[split.next_node], split) for split in node.splits if split.weight]
             routed_by = "router" if routed_by == "router" else "splitter"
         else:
-            resolvers = [(100.0, node)]
+            resolvers = [(100.0, node, None)]
         splits = [
-            _Split(percent, tuple(plan.targets[id] for id in (item.target, *item.failover)))
-            for percent, item in resolvers
+            _Split(
+                percent,
+                tuple(plan.targets[id] for id in (item.target, *item.failover)),
+                request and as_routed(request, route, split),
+            )
+            for percent, item, split in resolvers
             if isinstance(item, ResolverNode)
         ]
         return splits, f"service-{routed_by} {destination}"
 
     async def _verdict_of_identities(
-        self, service: str, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
+        self,
+        service: str,
+        callers: Sequence[InstanceStatus],
+        callees: Sequence[InstanceStatus],
+        routed: RequestView | None,
     ) -> tuple[str, Verdict]:
         """Like `_verdict`. For a Kubernetes Service, it is the first denial by any identity of its pods."""
         by_identity: dict[str, list[InstanceStatus]] = {}
@@ -481,16 +496,20 @@ class PathCollector:
             if (pod := self._pods.get(callee.id)) is not None:
                 by_identity.setdefault(pod.service, []).append(callee)
         if not by_identity:
-            return await self._verdict(service, callers, callees)
+            return await self._verdict(service, callers, callees, routed)
         for identity in by_identity:
             for row in await self._instances_of(identity):
                 if (pod := self._pods.get(row.service.id)) is not None:
                     self._called_ports[pod.service_id] = pod.port_name or default_port_name(row.service.ports)
-        verdicts = [await self._verdict(identity, callers, pods) for identity, pods in by_identity.items()]
+        verdicts = [await self._verdict(identity, callers, pods, routed) for identity, pods in by_identity.items()]
         return min(verdicts, key=lambda item: item[1].allowed)
 
     async def _verdict(
-        self, service: str, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
+        self,
+        service: str,
+        callers: Sequence[InstanceStatus],
+        callees: Sequence[InstanceStatus],
+        routed: RequestView | None,
     ) -> tuple[str, Verdict]:
         """Return a caller's ID and its verdict: the first that allows a call, or else the first denial.
 
@@ -519,6 +538,9 @@ class PathCollector:
                 by_ports = not decision.allowed and decision.intention is not None and bool(decision.intention.ports)
                 if decision.permissions and self._request_line is not None:
                     request = Request.of(*self._request_line)
+                    if routed is not None:
+                        request = Request(routed.method_name, routed.target.decode("latin-1"), routed.headers)
+                    request.normalization = normalization_of(self._entries.get(("mesh", "mesh")))
                     decision = policy.decide_request(source, service, callee, request)
                     needs_token = not older_policy.decide_request(source, service, callee, request).allowed
                 else:

@@ -8,6 +8,7 @@ import pytest
 
 from node.processes.sidecar.public_address import PublicAddress, public_address
 from node.processes.sidecar.registered import preserved_fields
+from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.values.address import listen_address
 from tests.support.api.http_api import serving
 
@@ -33,7 +34,7 @@ BIND = {"bind_address": "10.0.0.9"}
 def test_a_sidecar_listens_on_its_advertised_address(
     config: dict[str, object], registered: str, node: str, expected: str
 ) -> None:
-    assert listen_address(config, registered, node) == expected
+    assert listen_address(resolve_settings(config).bind_address, registered, node) == expected
 
 
 def test_the_registered_address_is_kept_when_the_sidecar_binds_elsewhere() -> None:

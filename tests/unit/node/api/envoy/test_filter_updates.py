@@ -14,7 +14,7 @@ from raftstate.model.rows.jwt import JwtRequirement, ProviderRef, SidecarJwtProv
 from tests.support.envoy.fake_envoy import ALLOW, OTHER, WEB, Envoy
 from tests.support.envoy.xds import make_snapshot
 
-RBAC, JOINED = f"{types.HTTP_RBAC}-headers-joined:web", f"{types.JOINED_HEADERS}-headers-joined"
+RBAC, JOINED = f"{types.HTTP_RBAC}-headers-joined:web", f"{types.REQUEST_VIEW}-headers-joined"
 
 
 def by_header(name: str) -> Intention:

@@ -12,7 +12,7 @@ from node.api.envoy.resources import Resources, resources
 from raftstate.model.rows.intention import Intention
 from tests.support.envoy.xds import make_snapshot
 
-FILTER_NAMES = ["forged-headers", types.HTTP_RBAC, "logins", "router"]
+FILTER_NAMES = ["forged-headers", types.REQUEST_VIEW, types.HTTP_RBAC, "logins", "router"]
 MANAGER = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
 ALLOWED = Intention(source_name="web", destination_name="backend", action="allow")
 
@@ -21,7 +21,7 @@ def filters(given: dict[str, Any], protocol: str) -> list[dict[str, Any]]:
     snapshot = make_snapshot(ALLOWED, protocol=protocol)
     own = msgspec.structs.replace(snapshot.self, config={"envoy_public_listener_json": json.dumps(given)})
     listener = resources(msgspec.structs.replace(snapshot, self=own))[types.LISTENER][types.MESH_LISTENER]
-    (chain,) = listener["filter_chains"]
+    chain = listener["filter_chains"][0]
     assert chain["transport_socket"]["typed_config"]["require_client_certificate"]
     found: list[dict[str, Any]] = chain["filters"]
     return found

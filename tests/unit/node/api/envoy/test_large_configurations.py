@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from node.api.envoy import grants, messages, rbac, types
-from node.api.envoy.permissions import PLAIN_PATH
 from node.api.envoy.resources import resources
 from node.api.envoy.server import _Stream
 from node.api.envoy.session import Session
@@ -64,7 +63,7 @@ def test_a_change_compiles_and_encodes_only_its_source(monkeypatch: pytest.Monke
 
 
 def test_the_check_for_ambiguous_paths_appears_once_per_source() -> None:
-    assert repr(grants.grant_of(source("web").permissions, None).rules).count(repr(PLAIN_PATH)) == 1
+    assert repr(grants.grant_of(source("web").permissions, None).rules).count("'known'") == 1
 
 
 def test_rbac_filters_encode_as_their_json_form_does() -> None:

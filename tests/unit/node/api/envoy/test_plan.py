@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from node.api.envoy import messages, types
+from node.api.envoy.plan import DEFAULT_RETRY
 from node.api.envoy.resources import Resources, resources
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint
@@ -73,10 +74,10 @@ def test_a_router_routes_by_request_and_a_splitter_by_weight() -> None:
     assert admin["match"]["prefix"] == "/admin"
     assert admin["match"]["headers"] == [{"name": ":method", "string_match": {"safe_regex": {"regex": "GET"}}}]
     assert admin["route"]["cluster"] == f"{WAY}|admin.default.default.dc1"
-    assert admin["route"]["prefix_rewrite"] == "/"
+    assert admin["route"]["regex_rewrite"]["substitution"] == "/"
     assert admin["route"]["timeout"] == "1.5s"
-    assert admin["route"]["retry_policy"] == {
-        "retry_on": "retriable-status-codes",
+    assert admin["route"]["retry_policy"] == DEFAULT_RETRY | {
+        "retry_on": "connect-failure,refused-stream,reset-before-request,retriable-status-codes",
         "num_retries": 3,
         "retriable_status_codes": [503],
     }

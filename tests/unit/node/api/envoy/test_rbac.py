@@ -1,21 +1,20 @@
-"""Envoy's RBAC allows the same connections as Lictor's evaluator, and never allows more requests."""
+"""Envoy's RBAC allows the same connections and requests as Lictor's evaluator."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import re2
-from hypothesis import assume, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.api.envoy import rbac, types
 from node.api.envoy.grants import grant_of
 from node.api.envoy.resources import resources
 from proxy.authz import compile_policy
-from proxy.authz.request import Request, normalize_path
+from proxy.authz.request import Request
 from proxy.message.headers import headers_of
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
@@ -131,17 +130,14 @@ def test_a_services_own_chains_admit_the_same_callers_as_the_full_policy(
 @pytest.mark.slow
 @settings(deadline=None, max_examples=60)
 @given(intention_lists(l7=True), st.booleans())
-def test_never_admits_a_request_that_lictor_refuses(intentions: list[Intention], default_allow: bool) -> None:
+def test_admits_the_same_requests(intentions: list[Intention], default_allow: bool) -> None:
     policy = compile_policy(intentions, default_allow)
     access = rbac.access(make_snapshot(*intentions, default_allow=default_allow))
     for source in SOURCES[:4]:
         for request in REQUESTS:
             decided = policy.decide_request(source, "backend", "backend-1", request).allowed
             admitted = admits(access.policies, source, request)
-            fields = request.headers.fields()
-            one = len(fields) < 2 and not any(b"," in value for _, value in fields)
-            plain = one and "%" not in request.target and ";" not in request.target
-            assert admitted is decided if plain else admitted <= decided, (source, request, request.headers)
+            assert admitted is decided, (source, request, request.headers)
 
 
 @settings(deadline=None, max_examples=20)
@@ -156,12 +152,12 @@ def test_the_first_of_many_permissions_decides(listed: list[tuple[str, int]]) ->
 
 def test_denials_are_not_repeated_for_each_later_permission() -> None:
     permissions = tuple(Permission(("deny", "allow")[n % 2], HTTPMatch(path_prefix=f"/p{n}/")) for n in range(128))
-    assert repr(grant_of(permissions, None).rules).count("'prefix': '/p0/'") <= 8
+    assert repr(grant_of(permissions, None).rules).count("'prefix': '/p0/'") <= 2 * 8, "with and without parameters"
 
 
 @pytest.mark.parametrize(
     "target",
-    ["/a/%2e%2e/b", "/a%2fb", "/a%5cb", "/%61", "/x%00", "/a/..;x/b", "/a%252e", "/a%zz", "/a%", "/a\\b", "/é"],
+    ["/%2e%2e/b", "/a%2fb", "/a%5cb", "/x%00", "/a/..;x/b", "/a%252e", "/a%zz", "/a%", "/a\\b", "/é"],
 )
 def test_ambiguous_paths_are_not_admitted(target: str) -> None:
     intention = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/")),))
@@ -170,29 +166,8 @@ def test_ambiguous_paths_are_not_admitted(target: str) -> None:
     assert not admits(policies, Identity("web"), Request("GET", target))
 
 
-PIECES = st.one_of(
-    st.sampled_from(
-        ["/", ".", "..", ";", "%", "%2F", "%5c", "%25", "2e", "%C3%A9", "%c0%af", "%ED%A0%80", "%41", "\\"]
-    ),
-    st.integers(0x80, 0xFF).map(lambda byte: f"%{byte:02X}"),
-    st.characters(min_codepoint=0x20, max_codepoint=0x7E),
-)
-
-
-@settings(deadline=None)
-@given(st.lists(PIECES, max_size=6).map("".join))
-def test_no_rejected_or_ambiguous_path_is_admitted(rest: str) -> None:
-    """Envoy has merged slashes and removed dot segments before it asks."""
-    intention = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/")),))
-    target = re.sub("/+", "/", "/" + rest.partition("?")[0])
-    assume(not {".", ".."} & set(target.split("/")) and "#" not in target)  # an Envoy refuses fragments itself
-    if admits(rbac.access(make_snapshot(intention)).policies, Identity("web"), Request("GET", target)):
-        _, forwarded = normalize_path(target)
-        assert forwarded.lower() == target.lower(), "it is read as it stands"
-
-
-@pytest.mark.parametrize(("commas", "admitted"), [(0, True), (1, True), (2, True), (5, True), (8, True), (9, False)])
-def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int, admitted: bool) -> None:
+@pytest.mark.parametrize("commas", [0, 1, 9])
+def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int) -> None:
     """A browser's name has commas."""
     role = HTTPMatch(header=(HeaderMatch("user-agent", regex="Mozilla.*"),))
     policies = rbac.access(
@@ -205,17 +180,18 @@ def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int, ad
         )
 
     value = b"Mozilla" + b",x" * commas
-    assert admit(value) is admitted
+    assert admit(value)
     assert not admit(value, b"evil")
     assert not admit(value, b"evil" + b",x" * commas)
-    assert not admit(value, b"evil" * 4000), "more than is looked at"
+    assert not admit(value, b"evil" * 4000)
+    assert not admit(value, b"evil", value + b"2")
 
 
 def test_an_envoy_with_an_older_bootstrap_accepts_every_permission() -> None:
     """It allows 100 instructions for an expression, counted for UTF-8 up to Envoy 1.39.0."""
     role = HTTPMatch(header=(HeaderMatch("x-role", regex="a"),), path_prefix="/v1")
     found = list(_expressions(list(grant_of((Permission("allow", role),), None).rules)))
-    assert len(found) > 8
+    assert found
     assert max(re2.compile(one).programsize for one in found) <= 100
 
 
@@ -262,7 +238,7 @@ def test_a_request_policy_applies_only_to_listeners_with_matching_http_settings(
     ]
     plain, path, header = (one[types.LISTENER] for one in found)
     assert plain == path
-    assert "'normalize_path': True" in str(plain)
+    assert types.REQUEST_VIEW in str(plain)
     assert "headers_with_underscores_action" not in str(plain)
     assert "headers_with_underscores_action" in str(header)
     assert types.HTTP_RBAC in found[0][types.EXTENSION].keys() & found[1][types.EXTENSION].keys()

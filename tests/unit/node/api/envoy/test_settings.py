@@ -11,11 +11,12 @@ from node.api.envoy import messages, types
 from node.api.envoy.clusters import for_authorization
 from node.api.envoy.resources import Resources, resources
 from node.api.envoy.settings import ClusterSettings
-from node.backend.selection.proxy_settings import sidecar_config, upstream_config
+from node.backend.selection.proxy_settings import upstream_config
 from proxy.http.options import HttpOptions
 from proxy.message.local_reply import APP_DOWN_HEADER
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.plan import ResolverNode
+from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from tests.support.envoy.xds import make_snapshot, upstream
 
@@ -200,7 +201,7 @@ def test_settings_need_no_plan() -> None:
 )
 def test_the_public_listener_negotiates_the_apps_protocol(protocol: str, offered: list[str] | None) -> None:
     listener = resources(make_snapshot(protocol=protocol))[types.LISTENER][types.MESH_LISTENER]
-    (chain,) = listener["filter_chains"]
+    chain = listener["filter_chains"][0]
     assert chain["transport_socket"]["typed_config"]["common_tls_context"].get("alpn_protocols") == offered
 
 

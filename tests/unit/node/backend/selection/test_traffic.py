@@ -14,12 +14,13 @@ from hypothesis import strategies as st
 from msgspec import to_builtins
 
 from node.agent.proxy_config.plan_instances import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
-from node.backend.selection.proxy_settings import endpoints_of, sidecar_config, upstream_config, upstream_protocol
+from node.backend.selection.proxy_settings import endpoints_of, upstream_config, upstream_protocol
 from proxy.control.former_instances import FormerInstances
 from proxy.control.stream import UpdateStream
 from raftstate.entries import compile_plan
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.protocol import default_protocol
+from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.proxy.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, SidecarUpstream, by_key
 from raftstate.model.rows.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.state import commands as c

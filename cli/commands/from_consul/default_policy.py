@@ -1,0 +1,29 @@
+"""Reads Consul's default policies from its agent's ``DebugConfig``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from cli.errors import Rejected
+from node.api.client.client import ApiClient
+
+
+def acl_policy(config: Mapping[str, Any]) -> str:
+    """Return the default policy of ACLs; empty if they are disabled."""
+    return str(config.get("ACLResolverSettings", config)["ACLDefaultPolicy"]) if config["ACLsEnabled"] else ""
+
+
+def intention_policy(config: Mapping[str, Any]) -> str:
+    """Return the policy for calls that no intention covers."""
+    return config.get("DefaultIntentionPolicy") or acl_policy(config) or "allow"
+
+
+def may_allow_by_default(source: object) -> bool:
+    """Whether that policy is ``allow``, or is unknown, as it is for a snapshot or a token without ``agent:read``."""
+    if not isinstance(source, ApiClient):
+        return True
+    try:
+        return intention_policy(source.agent.info().fetch()["DebugConfig"]) == "allow"
+    except (Rejected, KeyError):
+        return True

@@ -1,0 +1,132 @@
+"""The deliberate differences between Envoy and the built-in sidecar, in what they do with a request. Pure.
+
+The manual's list is generated from this table, and the comparison of the two proxies excuses nothing else.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class Difference(Enum):
+    """A case, what the built-in sidecar does, and what Envoy does."""
+
+    def __init__(self, case: str, built_in: str, envoy: str) -> None:
+        self.case = case
+        self.built_in = built_in
+        self.envoy = envoy
+
+    UNSUPPORTED_ENTRIES = (
+        "`RateLimits`, `request-limits` and `request-tests`",
+        "applies them",
+        "does not limit rates, inject faults or mirror requests",
+    )
+    UPSTREAM_KEYS = (
+        "`request_timeout_ms`, `try_timeout_ms` and `max_attempts` of an upstream",
+        "applies them",
+        "takes timeouts and retries only from routers and resolvers",
+    )
+    UNUSUAL_REQUESTS = ("custom methods, `CONNECT` and `OPTIONS *`", "forwards them", "rejects them")
+    UPGRADES = ("upgrades other than WebSocket, `tcp` and `SPDY/3.1`", "forwards them", "rejects them")
+    DECLINED_UPGRADE = (
+        "the response to an upgrade that the application declines",
+        "forwards it",
+        "may keep only its status",
+    )
+    INTERIM_RESPONSES = (
+        "100, 102 and 103 responses",
+        "forwards them",
+        "sends the 100 itself, and drops the others",
+    )
+    OWN_REPLIES = (
+        "a proxy's own error responses",
+        "sends JSON, with 502 for a lost connection and 504 for an idle request",
+        "mostly sends text, with 503 and 408",
+    )
+    OWN_HEADERS = (
+        "headers that a proxy adds or consumes, such as `Via`, `Expect` and `X-Forwarded-Client-Cert`, and `:scheme`",
+        "matches rules before it adds its own",
+        "adds and consumes other headers, and matches rules afterwards",
+    )
+    REPEATED_HEADERS = (
+        "a repeated standard header, such as `Authorization`",
+        "matches and forwards each value",
+        "joins the values with commas first",
+    )
+    UNDERSCORES = (
+        "header names with `_` or `.`",
+        "reads both as `-` in permissions and header changes",
+        "rejects `_` if a permission matches on headers, and changes only the spelling that a route names",
+    )
+    MANY_VALUES = (
+        "a permission whose `Regex` must match every value of a header",
+        "tests any number of values",
+        "denies more than two different values",
+    )
+    UNICODE = (
+        "a regular expression that needs Unicode, such as `[äö]` or `\\pL`",
+        "matches characters",
+        "matches bytes in routes, and denies text beyond ASCII in permissions",
+    )
+    METHOD_OVERRIDE = (
+        "a method-override header, where permissions match on methods",
+        "requires that both methods are allowed",
+        "requires that one permission allows both, and denies names such as `X_HTTP_Method`",
+    )
+    ESCAPED_SLASHES = (
+        "`%2F` under `KEEP_UNCHANGED`, where permissions match on paths",
+        "forwards the path if all of its interpretations are allowed",
+        "rejects escaped slashes where permissions match on paths",
+    )
+    REWRITE_GUARD = (
+        "`PrefixRewrite` of a path with escapes, parameters, dot segments or repeated slashes",
+        "responds with 400 if the result belongs to another route",
+        "decides by patterns, which also reject some harmless paths",
+    )
+    JWT_STATUS = (
+        "a denied request, if the service uses JWTs",
+        "sends 401 only if a token would help",
+        "may send 401 or 403",
+    )
+    UNNEEDED_JWT = (
+        "a valid JWT that only other requests require",
+        "forwards it",
+        "treats it like a required one, and so removes it",
+    )
+    JWT_HEADERS = (
+        "a permission on a header that holds a JWT or its claims",
+        "matches the request with its token, and without claim headers",
+        "matches headers after it has removed the token and added the claims",
+    )
+    LOST_REQUESTS = (
+        "the application refuses or closes the connection",
+        "retries the request if that is safe",
+        "retries only if the route lists the status",
+    )
+    LARGE_RETRIES = ("a retry of a large request", "repeats up to 64 KiB", "repeats up to 1 MiB")
+    RETRY_TARGET = (
+        "a retry after all instances of the target have been tried",
+        "tries the failover target",
+        "retries within the target, until its instances are ejected",
+    )
+    CALLER_TIMEOUT = (
+        "a route's or a resolver's `RequestTimeout` expires",
+        "ejects the instance after five in a row",
+        "ejects the instance at once",
+    )
+    APP_ERRORS = (
+        "the application's own 5xx responses",
+        "ejects the instance after five in a row, if others do better",
+        "[judges each instance alone](../tasks/envoy.md#ejection)",
+    )
+    EARLY_RESPONSE = (
+        "a response before the end of an HTTP/1.1 upload",
+        "discards the rest of the upload",
+        "closes the connection, so the client must read the response although it cannot send",
+    )
+    HALF_CLOSE = ("a half-close after an HTTP request or an upgrade", "forwards it", "ends the request")
+    TRUNCATED_RESPONSE = (
+        "the application fails within its response",
+        "delivers all that was sent, and then the error",
+        "may drop what it has buffered",
+    )

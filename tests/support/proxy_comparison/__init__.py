@@ -1,0 +1,5 @@
+"""Sends generated requests through all pairings of the built-in proxy and Envoy, under generated entries.
+
+`scenario` generates them, `model` says what the manual promises, `mesh` and `wire` run them, and `compare` judges.
+`faults` does the same for instances that fail. `excuses` recognizes the deliberate differences.
+"""

@@ -1,0 +1,34 @@
+"""Recognizes the deliberate differences. Each excuses only a rejection, and never a request that arrives."""
+
+from __future__ import annotations
+
+from node.api.envoy.differences import Difference
+from tests.support.proxy_comparison.mesh import ENVOY, Pairing
+from tests.support.proxy_comparison.model import Model, is_unusual
+from tests.support.proxy_comparison.wire import Outcome, Request
+
+
+def excuse(model: Model, request: Request, pairing: Pairing, outcome: Outcome) -> Difference | None:
+    """Return the row by which Envoy may reject a request that the built-in proxy would forward."""
+    if outcome.receivers:
+        return None
+    if (
+        pairing.caller == ENVOY
+        and outcome.status == 400
+        and is_unusual(request)
+        and model.may_reject_rewrite(request)
+    ):
+        return Difference.REWRITE_GUARD
+    if pairing.callee != ENVOY:
+        return None
+    if outcome.status == 400 and request.values("trace_id"):
+        return Difference.UNDERSCORES
+    for fate in model.fates(request) if outcome.status in (401, 403) else ():
+        rules = repr(model.intention(request.caller, fate.instance[:3]))
+        if "Methods" in rules and request.values("x-http-method-override"):
+            return Difference.METHOD_OVERRIDE
+        if "[éè]" in rules and "%C3" in fate.request.target:
+            return Difference.UNICODE
+        if "'Regex" in rules and any(len(set(fate.request.values(name))) > 2 for name, _ in fate.request.headers):
+            return Difference.MANY_VALUES
+    return None
