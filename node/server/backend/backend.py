@@ -17,6 +17,7 @@ from node.backend.interface import (
     APPLY_TIMEOUT_S,
     OMITTED,
     QUERY_TIMEOUT_S,
+    UNREACHED_WAIT_S,
     WAIT_S_MAX,
     Applied,
     Backend,
@@ -172,6 +173,8 @@ class ServerBackend:
                 result = await self._read_at_leader(name, params, mode, min_index > 0, forwarded)
             if min_index <= 0 or result.ends_wait(min_index) or self._loop.time() >= deadline:
                 return result
+            if result.known_leader and not result.has_reached(min_index):
+                deadline = min(deadline, self._loop.time() + UNREACHED_WAIT_S)
             if await self.wait_for_change(name, params, min_index, deadline - self._loop.time()):
                 min_index = 0
 

@@ -203,10 +203,10 @@ class Host(Machine):
     def delete(self, path: str) -> Any:
         return self.call(partial(self._request, "DELETE", path, None))
 
-    def watch(self, path: str, index: int) -> tuple[int, Any]:
+    def watch(self, path: str, index: int, headers: Mapping[str, str] | None = None) -> tuple[int, Any]:
         """Run a blocking query, and return its index and result. Raises Failed."""
         query = f"{path}&index={index}&wait={WATCH_S}s"
-        return self.call(partial(self._exchange, "GET", query, None, 2 * WATCH_S))
+        return self.call(partial(self._exchange, "GET", query, None, 2 * WATCH_S, headers))
 
     def request(self, method: str, path: str, body: object, headers: Mapping[str, str]) -> Any:
         """Like `get` and `put`, with other headers."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from contextlib import suppress
 from functools import partial
+from itertools import product
 
 from tests.simulation.cluster import checks, faults
 from tests.simulation.cluster.hosts import AGENT, Failed, Host
@@ -20,14 +21,17 @@ WATCHES = (
     *("kv/plain/key?", "kv/plain/key?consistent", "kv/plain/key?stale", "kv/plain/?recurse", "kv/plain/?keys"),
     *("health/service/later?", "catalog/service/later?consistent", "catalog/services?", "event/list?"),
 )
+CONNECTIONS = ("keep-alive", "close")
+"""A request with the second is not parked, and waits in its handler."""
 LOCKS = ("kv/locks/key?", "kv/locks/key?consistent", "kv/locks/?recurse&consistent")
 
 
 class _Watch:
     """Follows a query until it gets another result, or an error."""
 
-    def __init__(self, host: Host, path: str, delay_s: float = 0.0) -> None:
-        self.name = f"{path} on {host.name}"
+    def __init__(self, host: Host, path: str, delay_s: float = 0.0, connection: str = "keep-alive") -> None:
+        self.name = f"{path} on {host.name} ({connection})"
+        self._headers = {"Connection": connection}
         self.outcome = "waiting"
         Thread(KERNEL.process, partial(self._run, host, path, delay_s, *host.watch(path, 0)))
 
@@ -36,7 +40,7 @@ class _Watch:
         rows = first
         try:
             while rows == first:
-                index, rows = host.watch(path, index)
+                index, rows = host.watch(path, index, self._headers)
             self.outcome = "changed"
         except Failed as error:
             self.outcome = str(error)
@@ -56,8 +60,8 @@ def wait_without_quorum(world: World, target: Host) -> None:
     target.put(f"kv/locks/key?acquire={session}")
     target.put("kv/plain/key", 1)
     sleep(1)
-    watches = [_Watch(host, path, delay_s) for host in hosts for path in WATCHES for delay_s in (0, OUTAGE_S / 2)]
-    holders = [_Watch(host, path) for host in hosts for path in LOCKS]
+    watches = [_Watch(*case) for case in product(hosts, WATCHES, (0, OUTAGE_S / 2), CONNECTIONS)]
+    holders = [_Watch(*case) for case in product(hosts, LOCKS, (0,), CONNECTIONS)]
     sleep(1)
     for host in lost:
         world.inject(faults.power_loss, host, duration_s=None)

@@ -32,21 +32,28 @@ LOOKUP_S = 1.0
 async def query_or_park(source: Source, plan: ReadPlan, options: ReadOptions) -> QueryResult:
     """Run a request's query. Raises Parked if it is a watch that must wait for a leader, or else NodeError."""
     started_at = time.monotonic()
+    waits_in_handler = options.min_index > 0 and plan.wait_s > 0
+    may_wait = waits_in_handler or plan.parks_on is not None
+    wait_s = plan.wait_s
     while True:
         try:
-            return await source.query(plan.mode, options.min_index, plan.wait_s)
+            return await source.query(plan.mode, options.min_index, wait_s)
         except OUTAGE_ERRORS as error:
             may_retry = isinstance(error, NoLeader) and not plan.has_waited
-            if source.is_remote or (plan.parks_on is None and not may_retry):
+            if source.is_remote or not (may_wait or may_retry):
                 raise
             is_lock_read = await _is_lock_read(source, plan, options.min_index)
-            elapsed_s = time.monotonic() - started_at
-            if not is_lock_read and plan.parks_on is not None and elapsed_s < options.wait_s:
-                raise until_leader(source, options.min_index, options.wait_s - elapsed_s) from None
-            if not (
-                is_lock_read and may_retry and await source.ctx.leader_wait.wait(LOCK_READ_S[plan.mode] - elapsed_s)
-            ):
+            limit_s = LOCK_READ_S[plan.mode] if is_lock_read else options.wait_s
+            left_s = started_at + limit_s - time.monotonic()
+            if left_s <= 0 or not (may_retry if is_lock_read else may_wait):
                 raise
+            if not (is_lock_read or waits_in_handler):
+                raise until_leader(source, options.min_index, left_s) from None
+            if not await source.ctx.leader_wait.wait(left_s):
+                raise
+        wait_s = max(0.0, started_at + plan.wait_s - time.monotonic())
+        if source.ctx.reader is not None:
+            await source.ctx.reader.refresh()  # the token may have changed during the wait
 
 
 def deadline_of(options: ReadOptions) -> float:
@@ -62,6 +69,8 @@ async def read_until(deadline: float, ctx: Context, read: Callable[[], Awaitable
         except OUTAGE_ERRORS:
             if ctx.is_remote or not await ctx.leader_wait.wait(deadline - asyncio.get_running_loop().time()):
                 raise
+        if ctx.reader is not None:
+            await ctx.reader.refresh()
 
 
 def until_leader(source: Source, min_index: int, wait_s: float) -> Parked:
