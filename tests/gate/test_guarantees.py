@@ -43,6 +43,12 @@ TESTS = {
     "Removing a server leaves the others able to elect": (
         f"{RAFT}::test_the_last_server_is_elected_after_the_leaders_removal_was_lost",
     ),
+    "Running agents and proxies follow a recovered cluster": (
+        f"{CLUSTER}::test_everything_follows_the_cluster_after_an_outage",
+    ),
+    "A follower that lags never takes an agent back in time": (
+        "tests/unit/node/agent/servers/test_incarnation.py::test_nothing_changes_until_a_leader_confirms_it",
+    ),
     "A server that returns catches up": (f"{RAFT}::test_catching_up_sends_at_most_twice_the_data",),
     "A dead node turns critical": (
         f"{CLUSTER}::test_only_dead_nodes_fail_on_a_slow_cluster",
