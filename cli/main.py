@@ -85,6 +85,8 @@ _QUESTIONS = {
     **dict.fromkeys(("nodes", "servers"), "members"),
 }
 """The commands that show what users look for under these words."""
+_EXPLAINED = ("status", "why", "members", "intentions check", "operator raft list-peers")
+"""If one of these commands gets no result, its error gives the cause."""
 _DISRUPTIVE = ("leave", "force-leave", "expel")
 
 # Exit codes of the Consul CLI: for any error, and for an unknown command.
@@ -180,7 +182,7 @@ def run(argv: Sequence[str]) -> int:
         error.args = ("\n".join((str(error), *map(one_line, lines))),)
         raise
     except UserFacingError as error:
-        if name in ("status", "why", "intentions check", "operator raft list-peers"):
+        if name in _EXPLAINED:
             error.args = (_with_cause(error, args),)
         datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
         if datacenter and _SUGGESTED_COMMAND.search(str(error)):

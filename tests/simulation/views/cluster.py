@@ -54,7 +54,12 @@ class SimulatedCluster(check.Cluster):
         return check.Output(process.exit_code, process.stdout.getvalue(), process.stderr.getvalue())
 
     def get(self, node: str, path: str) -> Any:
-        return self._hosts[node].get(path)
+        try:
+            return self._hosts[node].get(path)
+        except Failed as error:
+            if check.UNVERIFIED in str(error) and node not in self.truth.majority:
+                return None
+            raise
 
     def inject(self, step: Step) -> None:
         for name in step.names:

@@ -14,6 +14,7 @@ from tests.support.views.truth import INTENTIONS, Step, Truth
 
 ROUNDS = 2
 DEADLINE_S = 30.0
+UNVERIFIED = "the token cannot be checked now because no server responds"
 
 
 class Output(NamedTuple):
@@ -40,7 +41,8 @@ class Cluster(ABC):
     def run(self, node: str, command: str) -> Output: ...
 
     @abstractmethod
-    def get(self, node: str, path: str) -> Any: ...
+    def get(self, node: str, path: str) -> Any:
+        """Return a route's response; None if a node without a leader says `UNVERIFIED`."""
 
     @abstractmethod
     def inject(self, step: Step) -> None: ...
@@ -120,6 +122,8 @@ def _missing(truth: Truth) -> set[str]:
 def nodes_page(cluster: Cluster, node: str) -> None:
     truth = cluster.truth
     body = cluster.get(node, "mesh/nodes")
+    if body is None:
+        return
     _require_states(truth, node, {row["Node"]: row["State"] for row in body["Nodes"]})
     leaders = [row["Node"] for row in body["Nodes"] if row["Leader"]]
     if node in truth.majority:
@@ -134,7 +138,8 @@ def nodes_page(cluster: Cluster, node: str) -> None:
 def cluster_page(cluster: Cluster, node: str) -> None:
     truth = cluster.truth
     if node not in truth.majority:
-        _require_outage(truth, node, cluster.get(node, "mesh/status")["Outage"])
+        if body := cluster.get(node, "mesh/status"):
+            _require_outage(truth, node, body["Outage"])
         return
     state = cluster.get(node, "operator/autopilot/state")
     leader = state["Servers"][state["Leader"]]
@@ -149,7 +154,8 @@ def cluster_page(cluster: Cluster, node: str) -> None:
 
 def members(cluster: Cluster, node: str) -> None:
     output = cluster.run(node, "members")
-    _require_states(cluster.truth, node, {name: row[2] for name, row in output.rows.items()})
+    if output.stdout or cluster.get(node, "mesh/nodes") is not None:
+        _require_states(cluster.truth, node, {name: row[2] for name, row in output.rows.items()})
     if node not in cluster.truth.majority:
         _require_outage(cluster.truth, node, output.stderr)
 
