@@ -101,3 +101,14 @@ def test_agents_beside_a_stopped_cluster_are_found_and_leave_it_alone():
         assert "its data removed" in lictor("cluster down -remove")
     lictor("cluster up")
     assert lictor("kv get -http-addr server-1 color") == "red\n"
+
+
+def test_a_partition_outlasts_restarts_until_the_advised_command():
+    lictor("cluster up -servers 1 -clients 1 -port-offset auto")
+    lictor("cluster partition client-1")
+    for name in ("server-1", "client-1"):
+        lictor(f"cluster kill {name}")
+        lictor(f"cluster start {name}")
+    wait_until(lambda: "lictor cluster heal" in lictor("status -wait 2s -http-addr client-1", None))
+    lictor("cluster heal")
+    lictor("kv put -wait 60s -http-addr client-1 color blue")

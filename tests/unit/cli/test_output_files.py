@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from cli.errors import CliError
+from cli.errors import UserFacingError
 from cli.terminal.output_files import write_output
 from node.host.files import Unwritable, write_private
 
@@ -42,9 +42,9 @@ def test_a_link_to_a_redirected_descriptor_remains(tmp_path):
 
 def test_a_failed_check_keeps_the_old_file(tmp_path):
     def reject(copy):
-        raise CliError(copy.read_text())
+        raise UserFacingError(copy.read_text())
 
     (tmp_path / "file").write_text("old")
-    with pytest.raises(CliError, match="new"):
+    with pytest.raises(UserFacingError, match="new"):
         write_output(tmp_path / "file", [b"new"], mode=0o600, check=reject)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]

@@ -46,7 +46,7 @@ export function serverLanes(signal) {
     const lanes = latest.Nodes.filter((one) => one.Server).map(({ Node, State }) => {
       const periods = periodsOf(Node, events);
       // The history learns of an outage when it ends.
-      if (latest.Outage) periods.push({ from: Math.max(last, Date.parse(latest.LastContact) || last), state: IN_OUTAGE[State] });
+      if (latest.Outage && periods.at(-1)?.state !== IN_OUTAGE[State]) periods.push({ from: Math.max(last, Date.parse(latest.LastContact) || last), state: IN_OUTAGE[State] });
       return [h("b", { dir: "auto" }, Node), h("ol", { class: "lane", "aria-label": Node }, periods.map((one, n) => bar(one, periods[n + 1]?.from ?? end, start, end)))];
     });
     const legend = Object.entries(LABELS).map(([state, label]) => h("li", {}, h("span", { class: `period ${state}` }), label));
