@@ -16,7 +16,7 @@ CLUSTER = "tests/simulation/cluster/test_histories.py"
 RAFT = "tests/simulation/test_slow_clusters.py"
 LAGGING = "tests/e2e/servers/test_lagging_server.py"
 DUTIES = "tests/unit/node/server/duties/test_leader_duties.py"
-TIMERS = "tests/unit/node/server/duties/test_log_timers.py"
+TIMERS = "tests/unit/node/server/duties/test_lock_delays_and_request_expiry.py"
 REQUESTS = "tests/unit/raftstate/state/test_requests.py"
 TESTS = {
     "An acknowledged write is not lost": (
