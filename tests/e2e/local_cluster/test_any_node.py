@@ -110,5 +110,5 @@ def test_a_partition_outlasts_restarts_until_the_advised_command():
         lictor(f"cluster kill {name}")
         lictor(f"cluster start {name}")
     wait_until(lambda: "lictor cluster heal" in lictor("status -wait 2s -http-addr client-1", None))
-    lictor("cluster heal")
+    subprocess.run([*LICTOR, "cluster", "heal"], check=True)
     lictor("kv put -wait 60s -http-addr client-1 color blue")

@@ -135,6 +135,8 @@ def test_an_app_is_started_again_while_its_sidecar_still_drains(project):
     assert main(["cluster", "start", "api-1", "-dir", str(project.directory / "lictor-data")]) == 0
     after = project.status()["api-1"]
     assert (after["state"], after["health"]) == ("running", "passing")
+    project.run("cluster", "kill", "api-1")
+    os.waitpid(after["pid"], 0)  # it is a child of this process
 
 
 def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):

@@ -54,7 +54,9 @@ def main() -> int:
     with scratch_directory() as scratch:
         program.load()
         # The simulation has neither the namespaces nor the UDP with which lictor check examines its own host.
-        sys.modules["cli.commands.check.command"]._is_local = lambda api: False
+        check = sys.modules["cli.commands.check.command"]
+        check._is_local = lambda api: False
+        check.transparent_proxy = lambda required: ()
         if args.planted:
             trust_stale_checks()
         failures = sum(not passes(batch, scratch, prints_log=args.log) for batch in batches)
