@@ -225,7 +225,7 @@ class InboundCalls:
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
         if unavailable := self.service.cluster.unavailable():
             return frames.APP_DOWN, unavailable, None
-        limit = min(CALLS_MAX, self.service.settings.max_inbound_connections or CALLS_MAX)
+        limit = min(CALLS_MAX, int(self.service.settings.max_inbound_connections) or CALLS_MAX)
         if len(self.live.all) >= limit:
             return frames.TOO_MANY, f"the limit of {limit:g} active calls is reached (MaxInboundConnections)", None
         decision = self.service.authorizer.authorize(identity)

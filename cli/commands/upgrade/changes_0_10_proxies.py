@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import msgspec
+
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, values
 from raftstate.entries.checks import body_fields, read_entry
 from raftstate.entries.consul_meanings import has_uneven_rewrite, is_written_encoded, overridden_by_splits
 from raftstate.model.proxy.sidecar_facts import facts_in
+from raftstate.model.rows.intention import Intention
 
 _HEADER_NAMES = (
     ("service-router", "Routes.Match.HTTP.Header.Name"),
@@ -26,7 +29,7 @@ def _was_unseen(header: str) -> bool:
 
 def newly_matching_rules(inventory: Inventory) -> Iterator[Affected]:
     """Yield the intentions and entries with a condition that a proxy used to miss."""
-    for row in inventory.evidence.intentions:
+    for row in msgspec.convert(inventory.read(inventory.api.intentions.all()) or [], list[Intention]):
         name = f"{row.source_name} => {row.destination_name}"
         headers = [header for item in row.permissions for header in item.http.header]
         for header in sorted({item.name for item in headers if _was_unseen(item.name)}):
