@@ -9,6 +9,7 @@ import msgspec
 
 from raftstate.entries.checks import body_fields
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Policy
 from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.intention import Intention
@@ -29,6 +30,8 @@ def scratch_store(
     intentions: Iterable[Intention],
     intention_entries: Entries,
     policies: Mapping[str, str],
+    *,
+    ignores_case: bool = False,
 ) -> Store:
     """Return a store at this release's feature level.
 
@@ -38,6 +41,8 @@ def scratch_store(
     store.index = 1
     step = Step(store, store.index, "")
     kv.kv_set(step, c.KVSet(levels.KEY, b"%d" % LEVEL))
+    if ignores_case:
+        kv.kv_set(step, c.KVSet(new_defaults.KEY, new_defaults.NAMES_IGNORE_CASE.name.encode()))
     step.put(store.nodes, Node("scratch", "", datacenter=datacenter))
     for entry in entries:
         step.put(store.config_entries, ConfigEntry(entry["Kind"], entry["Name"], body_fields(entry)))

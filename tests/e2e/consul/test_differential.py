@@ -27,6 +27,6 @@ def test_no_difference_is_outside_the_table(tmp_path: Path) -> None:
 def test_a_difference_from_the_last_release_is_found_and_shrunk(tmp_path: Path) -> None:
     version = Step("version", "GET", "agent/version")
     with comparison(tmp_path) as products:
-        found = products.play([*sequence(0, is_old=False), version])
+        found = products.play([*(Step("kv put", "PUT", f"kv/{key}", "x") for key in "abc"), version])
         assert {difference.steps[-1] for difference in found} == {version}
         assert products.shrink(found[0], 30).steps == (version,)

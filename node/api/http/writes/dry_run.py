@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
@@ -10,12 +11,14 @@ from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.backend.protocol.replication_rpcs import PRIMARY, replication_status
+from node.backend.selection.new_defaults import has_default
 from node.multicluster.replication.global_writes import is_global_write
 from node.server.backend.admission import require_within_limits
 from node.server.backend.key_admission import require_loadable_cas
 from node.tasks import VALIDATION
 from raftstate.entries import INTENTIONS, BadEntry
 from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.state import commands as c
 from raftstate.state import config_entries
 from raftstate.state.batch import batch
@@ -34,7 +37,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
         await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
     command = await with_sealed_keys(ctx.backend, command)
     store = await VALIDATION.run(
-        scratch_store,
+        partial(scratch_store, ignores_case=await has_default(ctx.unfiltered, NAMES_IGNORE_CASE)),
         ctx.datacenter,
         (await ctx.unfiltered.query("config.list", {})).value,
         (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention]),

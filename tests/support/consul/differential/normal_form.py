@@ -13,7 +13,7 @@ from tests.support.consul.differential.steps import (
 
 _OWN = re.compile(
     r"Hash$|^(Created|Updated)At$|^Legacy|^(consul|lictor)(-|$)|^(lan|wan)(_ipv[46])?$|^Reason$|^Namespace$"
-    r"|Partition$|^Index$|^LastContact$|^ByRequest$"
+    r"|Partition$|^Index$|^LastContact$|^ByRequest$|^Verdict$"
 )
 _NOT_IN_OLD = frozenset(
     {

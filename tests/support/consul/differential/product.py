@@ -145,13 +145,22 @@ class Product:
 
     def _erase_entries(self) -> None:
         """An entry cannot go while another needs it, so this takes several rounds."""
-        entries = [(kind, entry["Name"]) for kind in self._kinds for entry in self.call("GET", "config/" + kind)]
         for _ in range(8):
+            entries = [(kind, entry["Name"]) for kind in self._kinds for entry in self.call("GET", "config/" + kind)]
             entries = [key for key in entries if self.send("DELETE", "config/" + "/".join(key)).status != 200]
+            if not entries:
+                return
             for kind, name in entries:
-                if kind == "service-resolver":
-                    self.send("PUT", "config", {"Kind": kind, "Name": name, "Subsets": {"v1": {}, "v2": {}}})
-        assert not entries, f"{self.address} cannot delete {entries}"
+                self._untangle(kind, name)
+        raise AssertionError(f"{self.address} cannot delete {entries}")
+
+    def _untangle(self, kind: str, name: str) -> None:
+        """Try a write after which an entry that could not be deleted depends less on others."""
+        if kind == "service-resolver":
+            self.send("PUT", "config", {"Kind": kind, "Name": name, "Subsets": {"v1": {}, "v2": {}}})
+        elif kind == "service-splitter" and (chain := self.send("GET", f"discovery-chain/{name}")).status == 200:
+            protocol = chain.body["Chain"]["Protocol"]
+            self.send("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": protocol})
 
     def _external_nodes(self) -> list[str]:
         return [row["Node"] for row in self.call("GET", "catalog/nodes") if row["Node"] != AGENT]

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from raftstate.state import commands as c
+from raftstate.state import levels
 from tests.support.api.http_api import Node, serving
 
 ENTRY = {"Kind": "service-router", "Name": "api", "Routes": [{"Destination": {"Service": "api"}}]}
@@ -71,3 +73,11 @@ async def test_entries_are_validated_together(node: Node) -> None:
 async def test_the_state_machine_checks_every_kind_of_change(node: Node, change: dict[str, Any], text: str) -> None:
     async with node.http.put(node.url + "/v1/batch/check", json=[change]) as response:
         assert (response.status, text in await response.text()) == (400, True)
+
+
+async def test_a_check_finds_an_entry_in_another_case_as_the_write_does(node: Node) -> None:
+    await node.backend.apply(c.KVSet(levels.KEY, b"%d" % levels.AS_CONSUL_LEVEL))
+    changes: list[dict[str, Any]] = [{"ConfigEntry": HTTP | {"Name": "API"}}, {"ConfigEntry": ENTRY}]
+    assert (await both(node, changes))[0] == 400
+    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"names-ignore-case": True}})
+    assert (await both(node, changes))[0] == 200
