@@ -18,19 +18,22 @@ class Published(NamedTuple):
     """Whether it runs on the Python of Lictor's packages."""
 
 
-_WRITES = "control_plane.replication --seconds 1 --rounds 5 --registrations 1000"
+_WRITES = "control_plane.replication"
+_FEATURE = f"{_WRITES} --limit 20 --kills 0 --loads put:16"
 _OVERLOAD = "control_plane.overload --seconds 3"
 _HEAVIEST = "export,wide,filter,watchers,import,delete-tree"
-_COSTS = "export,folder,wide,filter,watchers,services,nodes,tokens,import,new-token"
+_COSTS = "export,folder,wide,filter,watchers,services,nodes"
 _FAULTY = (
     "deregistration,deploy,failing,slow,overload,starting,redirecting,wrong_page,distant,slow_readers,broken_url"
 )
 _UNEQUAL = "becomes_slow,two_sizes,three_sizes,one_slow,two_slow,pauses,cold_deploy,expensive"
-_PAIRS = "direct,haproxy,haproxy-plain,envoy,consul,lictor,lictor-to-envoy"
+_NETWORKS = "networks.conditions --seconds 5 --only direct,envoy,lictor,lictor-gateways"
+_PAIRS = "lictor,haproxy,envoy,consul"
 
 CATALOG = {
-    "everyday": Published(2.5, ["control_plane.everyday --rounds 3 --seconds 0.7"], "consul"),
-    "replication": Published(2, [f"{_WRITES} --kills 3"], "etcd"),
+    "calibration": Published(1, ["control_plane.calibration"]),
+    "everyday": Published(4, ["control_plane.everyday"], "consul"),
+    "replication": Published(3, [f"{_WRITES} --kills 3 --loads put:1,put:64,first:64,register:64"], "etcd"),
     "failover": Published(1.5, ["control_plane.failover --rounds 5"]),
     "hand_over": Published(0.5, ["control_plane.hand_over -rounds 6"]),
     "overload": Published(
@@ -55,32 +58,31 @@ CATALOG = {
         "envoy",
     ),
     "networks": Published(
-        8.5, ["networks.conditions --seconds 5 --only direct,envoy,lictor,lictor-gateways"], "root envoy nft"
+        6.5, [f"{_NETWORKS} --cases downloads,loss,outage,tcp_stream,grpc_stream"], "root envoy nft"
     ),
-    "http_proxy": Published(
-        2.5, ["proxy.http_proxy --seconds 1", "proxy.http_proxy --seconds 1 --mix heavy"], "haproxy nginx wrk"
-    ),
+    "stalls": Published(2, [f"{_NETWORKS} --cases large_packets,firewall"], "root envoy nft"),
+    "fleets": Published(5, ["proxy.fleets --mix usual", "proxy.fleets --mix harder"]),
+    "http_proxy": Published(1.5, ["proxy.http_proxy"], "haproxy nginx"),
     "tcp_proxy": Published(
-        2.5,
-        [f"proxy.data_plane --apart --seconds 1 --rounds 3 --idle 1000 --only {_PAIRS}"],
-        "haproxy envoy consul nginx wrk curl",
+        2, [f"proxy.data_plane --apart --limit 25 --only {_PAIRS}"], "haproxy envoy consul nginx curl"
     ),
     "footprint": Published(
-        2.5, ["control_plane.footprint --rounds 1 --start-rounds 7 --idle-seconds 10 --load-seconds 2"], "consul"
+        2, ["control_plane.footprint --rounds 1 --limit 0 --idle-seconds 10 --load-seconds 2"], "consul"
     ),
-    "grpc": Published(0.5, ["proxy.grpc_pair", "proxy.grpc_pair --protocol tcp"], "envoy"),
-    "egress": Published(0.5, ["proxy.egress --seconds 1"], "envoy nginx wrk"),
-    "mesh_gateways": Published(1, ["networks.mesh_gateways"], "envoy nginx wrk"),
-    "transparent": Published(1.5, ["proxy.transparent --rounds 180"], "root nginx wrk curl"),
-    "jwt": Published(0.3, ["proxy.jwt_verification --seconds 1"], "nginx wrk"),
+    "starts": Published(1, ["control_plane.footprint --rounds 0 --limit 30"], "consul"),
+    "grpc": Published(0.5, ["proxy.grpc_pair --limit 20", "proxy.grpc_pair --limit 20 --protocol tcp"], "envoy"),
+    "egress": Published(0.7, ["proxy.egress --limit 20"], "envoy nginx"),
+    "mesh_gateways": Published(1, ["networks.mesh_gateways --limit 20"], "envoy nginx"),
+    "transparent": Published(1.5, ["proxy.transparent --limit 20"], "root nginx wrk curl"),
+    "jwt": Published(0.3, ["proxy.jwt_verification --limit 20"], "nginx"),
     "key_exchange": Published(0.3, ["proxy.key_exchange"], packaged_python=True),
     "api_reads": Published(0.7, ["control_plane.http_api --seconds 3 --parked 10000"]),
     "dns": Published(0.5, ["control_plane.dns --seconds 3"], "dnsperf"),
     "propagation": Published(0.3, ["control_plane.propagation"]),
-    "acl": Published(0.1, ["control_plane.guarded_write"]),
-    "audit_log": Published(1.2, [f"{_WRITES} --kills 0 --audit-log"]),
-    "history": Published(1.5, ["control_plane.history", f"{_WRITES} --kills 0 --history"]),
-    "federation": Published(5, ["networks.federation --reads 60"], "root consul"),
+    "acl": Published(0.7, [f"{_FEATURE} --access-control"]),
+    "audit_log": Published(0.7, [f"{_FEATURE} --audit-log"]),
+    "history": Published(0.7, [f"{_FEATURE} --history"]),
+    "federation": Published(2.5, ["networks.federation --reads 60 --round-trips-ms 0"], "root consul"),
     "wide_service": Published(0.2, ["control_plane.wide_service"]),
     "growth": Published(2, ["control_plane.growth"]),
     "large_state": Published(1.5, ["control_plane.loop_stalls --rows 1000000"]),

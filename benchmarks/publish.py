@@ -1,4 +1,4 @@
-"""Measure the published benchmarks, replace their results, and regenerate docs/performance.md and the README.
+"""Measure the published benchmarks, replace their results, and regenerate the figures in the documents.
 
     python -m benchmarks.publish [--list] [--again] [NAME ...]
 
@@ -39,7 +39,8 @@ def merged(parts: Sequence[Result], commands: list[str]) -> Result:
         peers |= part.peers
         for row, values in part.figures.items():
             figures.setdefault(row, {}).update(values)
-    return replace(parts[-1], peers=peers, commands=commands, figures=figures)
+    load = max(part.other_load or 0.0 for part in parts)
+    return replace(parts[-1], other_load=load, peers=peers, commands=commands, figures=figures)
 
 
 def _python(benchmark: Published) -> str:
@@ -64,7 +65,9 @@ def measure(benchmark: Published, folder: Path, *, again: bool) -> Result:
     for command, path in zip(benchmark.commands, paths, strict=True):
         print(f"{'Already measured' if path.exists() else 'Running'}: {command}", flush=True)
         if not path.exists():
+            load = running.busy_cores()
             running.run(command.split(), path, python=python)
+            results.write(path, replace(results.read(path), other_load=max(load, running.busy_cores())))
     return merged(list(map(results.read, paths)), commands)
 
 

@@ -4,11 +4,12 @@
 
 Both commits are checked out and compiled under ``--folder``, which takes minutes the first time. A directory given
 instead of a commit is used as is. Both use this Python's packages. The releases get each load in turn or at the same
-time, so that both see the same machine. The usual groups take about 20 minutes on two idle cores.
+time, so that both see the same machine. The usual groups take about 25 minutes on two idle cores.
 
-A figure is **clearly worse** if its median is worse by more than its group's margin, and again in a second
-measurement with new processes. The margin is 10%, unless ``--list`` shows another. The command exits with 1 if a
-figure is clearly worse, or if a group could not be measured.
+A figure is **clearly worse** if it is worse by more than its group's margin, and again in a second measurement with
+new processes. The margin is 10%, unless ``--list`` shows another. Timed loads use `benchmarks.support.turns`, and the
+interval of their ratio must also exclude 1. The command exits with 1 if a figure is clearly worse, or if a group
+could not be measured.
 
 Only the group ``instructions`` is reliable on a busy machine.
 """
@@ -28,8 +29,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.release_groups import Figures, Load, Releases, costs, outcomes
-from benchmarks.support import running
-from benchmarks.support.checkouts import checked_out
+from benchmarks.support import running, turns
+from benchmarks.support.checkouts import Release, checked_out
 from benchmarks.support.release_report import WORSE, Comparison, Margin, final_verdict, line, title
 from cli.errors import UserFacingError
 
@@ -47,6 +48,8 @@ class Group(NamedTuple):
     """How often the releases are started. Memory layout can make a process 20% slower for its whole life."""
     turns: int = 1
     """How often each release gets each load in a round."""
+    limit_s: float = 0
+    """For timed loads, instead of ``turns``: the longest time for which the releases alternate."""
     at_once: int = 0
     """For loads that mostly wait: how many run at the same time, in both releases. With 0, they take turns."""
     margin: Margin = Margin()
@@ -62,16 +65,16 @@ USUAL = {
     "networks": Group(outcomes.networks, 2.5, at_once=1, needs="root nft"),
     "failover": Group(outcomes.leader_failures, 1.5, turns=3, margin=Margin(amount=0.2)),
     "failure_detection": Group(outcomes.agent_failures, 1.5, turns=2, at_once=1, margin=Margin(amount=2)),
-    "everyday": Group(outcomes.requests, 2, turns=3),
-    "calls": Group(costs.calls, 1.5, rounds=3, needs="nginx wrk curl"),
-    "grpc": Group(costs.grpc, 0.5, rounds=3),
-    "agents": Group(costs.agents, 1.5, turns=3, needs="dnsperf"),
-    "idle_cluster": Group(costs.idle_cluster, 0.5, turns=3),
+    "everyday": Group(outcomes.requests, 5, limit_s=15),
+    "calls": Group(costs.calls, 2, rounds=3, limit_s=8, needs="nginx curl"),
+    "grpc": Group(costs.grpc, 0.5, rounds=3, limit_s=8),
+    "agents": Group(costs.agents, 3, limit_s=15, needs="dnsperf"),
+    "idle_cluster": Group(costs.idle_cluster, 0.5, limit_s=20),
 }
 GROUPS = {
     **USUAL,
     "instructions": Group(costs.instructions, 6, margin=Margin(share=0.03), needs="nginx valgrind"),
-    "idle_connections": Group(costs.idle, 0.5, needs="nginx wrk"),
+    "idle_connections": Group(costs.idle, 0.5, needs="nginx"),
     "raft": _program("raft_write --calls --writes 300 --rounds 1", r"(?=\d+ (calls a write))(\d+)", 0.5),
     "propagation": _program("propagation -changes 100", r"(seen by a sidecar).*(p50) ([\d.]+) ms", 1),
     "parked": _program("http_api --no-reads --parked 2000 --seconds 1", r"(parked): ([\d.]+) KiB each", 1.5),
@@ -102,20 +105,45 @@ def _applied(loads: Sequence[Load], releases: Releases, at_once: int, turn: int)
             yield from [[future.result() for future in futures] for futures in batch]
 
 
+def _alternated(load: Load, releases: Releases, limit_s: float) -> Iterator[list[Figures]]:
+    """Apply a timed load, and yield each round's figures for each release."""
+
+    def turn(release: Release) -> turns.Turn:
+        return turns.Turn(1, load(release))
+
+    sides = {"older": partial(turn, releases[0]), "newer": partial(turn, releases[1])}
+    taken = turns.alternate(sides, [("newer", "older")], (), limit_s)
+    for older, newer in zip(taken["older"], taken["newer"], strict=True):
+        yield [older.costs, newer.costs]
+
+
+def _round(
+    group: Group, loads: dict[int, Load], releases: Releases, number: int
+) -> Iterator[tuple[int, list[Figures]]]:
+    """Yield a load's position and both releases' figures, for each turn."""
+    if group.limit_s:
+        for place, load in loads.items():
+            for figures in _alternated(load, releases, group.limit_s):
+                yield place, figures
+        return
+    for turn in range(group.turns):
+        yield from zip(loads, _applied(list(loads.values()), releases, group.at_once, number + turn), strict=True)
+
+
 def measure(group: Group, releases: Releases, only: Collection[int] = ()) -> dict[int, list[Comparison]]:
     """Return the figures that both releases have, by the position of their load. ``only`` selects some loads."""
     found: dict[int, dict[str, list[tuple[float, float]]]] = {}
     for round_ in range(group.rounds):
         with group.start(releases) as loads:
-            places = sorted(only or range(len(loads)))
-            for turn in range(group.turns):
-                applied = _applied([loads[place] for place in places], releases, group.at_once, round_ + turn)
-                for place, (older, newer) in zip(places, applied, strict=True):
-                    for figure in filter(newer.__contains__, older):
-                        found.setdefault(place, {}).setdefault(figure, []).append((older[figure], newer[figure]))
+            chosen = {place: loads[place] for place in sorted(only or range(len(loads)))}
+            for place, (older, newer) in _round(group, chosen, releases, round_):
+                for figure in filter(newer.__contains__, older):
+                    found.setdefault(place, {}).setdefault(figure, []).append((older[figure], newer[figure]))
     if not found:
         raise RuntimeError("the releases have no figure in common")
-    return {place: [Comparison(*item) for item in figures.items()] for place, figures in found.items()}
+    return {
+        place: [Comparison(*item, group.limit_s > 0) for item in figures.items()] for place, figures in found.items()
+    }
 
 
 def compare(group: Group, releases: Releases) -> list[str]:

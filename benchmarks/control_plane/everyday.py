@@ -1,10 +1,10 @@
 """Measure the small requests that applications send to their agent, beside Consul.
 
-    python -m benchmarks.control_plane.everyday [--seconds 1] [--rounds 5] [--clients 16] [--requests read,read:1]
+    python -m benchmarks.control_plane.everyday [--limit 40] [--clients 16] [--requests read,read:1]
 
 Each system has three servers and one agent, with ACLs. The clients' token covers only their keys, their service and
-their node's sessions, and no two clients use the same key or session. The systems take turns, and the table has the
-medians of the rounds. CPU time is that of all four nodes. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
+their node's sessions, and no two clients use the same key or session.
+CPU time is that of all four nodes. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
 
 A row such as ``read:1`` has its own number of clients. Concurrent requests share batches, which hides what a lone one
 costs. Each write changes a value, and the run fails unless Lictor's history records these values.
@@ -21,22 +21,21 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import NamedTuple
 
-import uvloop
-
 from benchmarks.control_plane.overload_site import Site, new_token
-from benchmarks.support import results
-from benchmarks.support.cpu_time import cpu_s, time_slices
-from benchmarks.support.http_load import run_load
+from benchmarks.support import results, turns
+from benchmarks.support.http_clients import Clients
 
 KEYS = 512
 SESSIONS = 64
 INSTANCES = 3
-WARM_UP_S = 0.5
+TURN_REQUESTS = 10
+"""For each client. A lone client sends `LONE_TURN_REQUESTS`."""
+LONE_TURN_REQUESTS = 36
 VALUE = b"x" * 256
 RULES = """
 key_prefix "app/" { policy = "write" }
@@ -68,15 +67,19 @@ def _registration(service: str, number: int) -> dict[str, object]:
     return {"Node": f"host-{number % SESSIONS}", "Address": "127.1.0.1", "Service": instance}
 
 
+def _local_service(number: int) -> bytes:
+    return json.dumps(
+        {"ID": f"web-local-{number % SESSIONS}", "Name": "web-local", "Port": 1 + number % 60_000}
+    ).encode()
+
+
 def _mixed(number: int, session: str) -> Request:
     kinds = ("read", "flags", "read", "health", "consistent", "renew", "read", "txn", "list")
     return REQUESTS[kinds[number % len(kinds)]](number, session)
 
 
 REQUESTS: dict[str, Callable[[int, str], Request]] = {
-    "put-at-leader": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}", _value(n)),
     "flags": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}?flags={n}", _value(n)),
-    "cas": lambda n, _: Request("PUT", f"kv/app/cas/{n}?cas=0", VALUE),
     "lock": lambda n, session: Request("PUT", f"kv/app/lock/{session}?acquire={session}", _value(n)),
     "txn": lambda n, _: Request("PUT", "txn", _transaction(n)),
     "read": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value"),
@@ -86,27 +89,18 @@ REQUESTS: dict[str, Callable[[int, str], Request]] = {
     "list": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/?recurse"),
     "health": lambda n, _: Request("GET", f"health/service/web-{n % SESSIONS}?passing"),
     "register": lambda n, _: Request("PUT", "catalog/register", json.dumps(_registration("web", n)).encode()),
+    "service": lambda n, _: Request("PUT", "agent/service/register", _local_service(n)),
     "mixed": _mixed,
 }
 """Each returns the n-th request, given a session."""
-ROWS = [*REQUESTS, "read:1", "flags:1", "renew:1"]
-
-
-class Cost(NamedTuple):
-    """The rate of one kind of request, and what each one costs."""
-
-    per_s: float
-    cpu_us: float
-    agent_cpu_us: float
-    leader_cpu_us: float
-    wake_ups: float
+ROWS = [*REQUESTS, "read:1", "flags:1"]
 
 
 class Application:
     """The clients of one site, with their token and their data."""
 
     def __init__(self, site: Site) -> None:
-        self._site = site
+        self.site = site
         self._sent = 0
         agent = site.agents[0]
         self._token = new_token(agent, agent.insist("acl/policy", {"Name": "app", "Rules": RULES})["ID"])
@@ -119,30 +113,20 @@ class Application:
 
     def require_history(self) -> None:
         """Wait until the history has a value that the clients have written. Raises TimeoutError."""
-        self.measure("flags", 1, WARM_UP_S)
-        self._site.leader().insist(
+        with ExitStack() as stack:
+            self.side(stack, "flags", 1)()
+        self.site.leader().insist(
             "history?prefix=key/app/put/&limit=1",
             until=lambda listing: any(entry["Changes"][0]["After"] for entry in listing["Entries"]),
         )
 
-    def measure(self, kind: str, clients: int, seconds: float) -> Cost:
-        """Repeat one kind of request. Raises RuntimeError if one fails."""
-        pids = self._site.pids
-        leader = self._site.leader()
-        agent = self._site.agents[0]
-        node = leader if kind == "put-at-leader" else agent
-
-        def counters() -> list[float]:
-            groups = (pids.values(), [pids[agent]], [pids[leader]])
-            return [*(1e6 * cpu_s(group) for group in groups), time_slices(pids.values())]
-
-        before = counters()
-        load = run_load([(node.host, node.port)], lambda _: self._next(kind), connections=clients, seconds=seconds)
-        result = uvloop.run(load)
-        if result.errors:
-            raise RuntimeError(f"{kind}: {result.errors[0]}")
-        served = len(result.latencies_s)
-        return Cost(result.rate, *((end - start) / served for start, end in zip(before, counters(), strict=True)))
+    def side(self, stack: ExitStack, kind: str, count: int) -> turns.Side:
+        """Return so many clients that repeat one kind of request. The stack closes their connections."""
+        node = self.site.agents[0]
+        clients = Clients((node.host, node.port), iter(partial(self._next, kind), None), count)
+        stack.enter_context(closing(clients))
+        each = LONE_TURN_REQUESTS if count == 1 else TURN_REQUESTS
+        return turns.Meter(self.site.pids.values(), partial(clients.send, each))
 
     def _next(self, kind: str) -> bytes:
         """Return the next request, with the headers that Consul's Go client sends."""
@@ -155,30 +139,23 @@ class Application:
         ).encode() + body
 
 
+def start(stack: ExitStack, name: str, program: str) -> Application:
+    """Start a site, which the stack stops."""
+    print(f"starting {name} …", flush=True)
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    site = stack.enter_context(Site(directory, agents=1))
+    site.start(program, program)
+    return Application(site)
+
+
 def compare(applications: dict[str, Application], row: str, options: argparse.Namespace) -> dict[str, float]:
-    """Print and return the figures of each system, with its ratios to the last one."""
+    """Print and return the figures of each system, and Lictor's ratios to the others."""
     kind, _, own_clients = row.partition(":")
     clients = int(own_clients or options.clients)
-    for application in applications.values():
-        application.measure(kind, clients, WARM_UP_S)
-    rounds = [
-        [application.measure(kind, clients, options.seconds) for application in applications.values()]
-        for _ in range(options.rounds)
-    ]
-    figures: dict[str, float] = {}
-    for place, name in enumerate(applications):
-        cost = Cost(*map(median, zip(*(costs[place] for costs in rounds), strict=True)))
-        cpu_ratio = median(costs[place].cpu_us / costs[-1].cpu_us for costs in rounds)
-        rate_ratio = median(costs[place].per_s / costs[-1].per_s for costs in rounds)
-        ratios = (f"{ratio:.2f}" for ratio in (cpu_ratio, rate_ratio))
-        _print_row(row, name, *map(round, cost[:-1]), f"{cost.wake_ups:.1f}", *ratios)
-        values = {"per s": cost.per_s, "CPU µs": cost.cpu_us, "CPU ratio": cpu_ratio, "rate ratio": rate_ratio}
-        figures |= {f"{name} {unit}": value for unit, value in values.items()}
-    return figures
-
-
-def _print_row(row: str, *cells: object) -> None:
-    print(f"{row:16}", *(f"{cell:>10}" for cell in cells), flush=True)
+    with ExitStack() as stack:
+        sides = {name: application.side(stack, kind, clients) for name, application in applications.items()}
+        pairs = [("Lictor", "baseline"), ("Lictor", "Consul")]
+        return turns.compare(row, sides, pairs, options.limit, also=[turns.RATE])
 
 
 def _rows(text: str) -> list[str]:
@@ -191,8 +168,7 @@ def _rows(text: str) -> list[str]:
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=1, help="duration of each round")
-    parser.add_argument("--rounds", type=int, default=5)
+    turns.add_option(parser)
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--requests", type=_rows, default=ROWS, help=", ".join(ROWS))
     parser.add_argument("--via", choices=("follower", "leader"), default="follower", help="the agent's server")
@@ -206,22 +182,14 @@ def main() -> None:
     options = _options()
     lictor = str(Path(sys.executable).with_name("lictor"))
     programs = {"Lictor": lictor, "baseline": options.baseline, "Consul": options.consul}
-    sites = {}
     figures = {}
     with ExitStack() as stack:
-        for name in filter(programs.get, programs):
-            print(f"starting {name} …", flush=True)
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            sites[name] = stack.enter_context(Site(directory, agents=1))
-            sites[name].start(programs[name], programs[name])
-        applications = {name: Application(site) for name, site in sites.items()}
+        applications = {name: start(stack, name, program) for name, program in programs.items() if program}
         applications["Lictor"].require_history()
-        _print_row(
-            "request", "system", "per s", "CPU µs", "agent's", "leader's", "wake-ups", "CPU ratio", "rate ratio"
-        )
+        to_leader = options.via == "leader"
         for row in options.requests:
-            for name, site in sites.items():  # agents move every few minutes
-                site.attach_agent(programs[name], to_leader=options.via == "leader", calls_leader=name != "Consul")
+            for name, application in applications.items():  # agents move every few minutes
+                application.site.attach_agent(programs[name], to_leader=to_leader, calls_leader=name != "Consul")
             figures[row] = compare(applications, row, options)
     results.save(options.result, figures, Consul=options.consul)
 

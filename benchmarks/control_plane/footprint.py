@@ -1,11 +1,11 @@
 """What a mostly idle host costs, beside Consul: memory, idle CPU, commands and starts.
 
-    CONSUL_PROGRAM=consul python -m benchmarks.control_plane.footprint [--services 20] [--rounds 3] [--start-rounds
-    20]
+    CONSUL_PROGRAM=consul python -m benchmarks.control_plane.footprint [--services 20] [--rounds 3] [--limit 40]
 
 Each round runs three setups in turn: a shared proxy, separate sidecars, and Consul's built-in proxies. Each has a
 ``-dev`` agent, and a ring of TCP services that call the next one. The last rows are the latency of the other services
 while one is saturated. Commands and starts have their own, short rounds, so that both products see the same machine.
+``--limit 0`` omits them, and ``--rounds 0`` omits the rest.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from pathlib import Path
 
 import psutil
 
-from benchmarks.support import results
+from benchmarks.support import results, turns
 from benchmarks.support.cpu_time import cpu_s
 from benchmarks.support.http_load import Result, run_load
 from cli.api.client import Api
@@ -42,14 +42,11 @@ from node.host.installation import LICTOR
 SHARED, SEPARATE, CONSUL = "Lictor, -all", "Lictor, separate", "Consul"
 SINGLE = "Lictor"
 MEMORY, IDLE_CPU = "Memory (PSS) of the sidecars, MiB", "Idle CPU of those and their agent, ms/s"
-KV_GET, CATALOG = "`kv get`, ms", "`catalog services`, ms"
+KV_GET = "`kv get`, ms"
 AGENT_START, SIDECAR_START = "Start of a `-dev` agent, ms", "Start of one sidecar, ms"
 QUIET_P99, BUSY_P99 = "p99 of calls, none saturated, ms", "p99 of the others, one saturated, ms"
 FAILED, BUSY_RATE = "Failed calls of the others, all rounds", "Requests/s of the saturated service"
-TARGETS = {MEMORY: 0.25, IDLE_CPU: 1, KV_GET: 1.3, CATALOG: 1.3, AGENT_START: 4, SIDECAR_START: 4}
-"""As multiples of Consul's figure."""
-REPEATS = 3
-"""Of each command, and of a sidecar's start, in one round."""
+STARTS = (KV_GET, AGENT_START, SIDECAR_START)
 READY_S, SETTLE_S = 180.0, 3.0
 LOAD_CONNECTIONS = 64
 REQUEST, RESPONSE = b"GET / HTTP/1.1\r\nHost: app\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -175,12 +172,8 @@ class Setup:
             self._register(app, app, check_interval="1s")
             stack.enter_context(self._running(*self._sidecar(service), stop=subprocess.Popen.kill))
             self._wait_for(partial(_responds, self._ports[service][1]), poll_s=0.2)
-            timed: dict[str, Callable[[], float]] = {
-                KV_GET: partial(self._command_s, "kv", "get", "key"),
-                CATALOG: partial(self._command_s, "catalog", "services"),
-                SIDECAR_START: self._sidecar_start_s,
-            }
-            figures |= {row: statistics.median(once() for _ in range(REPEATS)) * 1000 for row, once in timed.items()}
+            figures[KV_GET] = self._command_s("kv", "get", "key") * 1000
+            figures[SIDECAR_START] = self._sidecar_start_s() * 1000
             return figures
 
     def _latencies(self, busy: int, others: Sequence[int], seconds: float) -> dict[str, float]:
@@ -265,14 +258,12 @@ class Setup:
 def table(figures: dict[str, dict[str, list[float]]]) -> Iterator[str]:
     """Yield a Markdown table of the medians. ``figures`` are by setup and row."""
     first = next(iter(figures))
-    header = ["", *figures, *((f"{first} / Consul", "Target") if CONSUL in figures else ())]
+    header = ["", *figures]
     yield f"| {' | '.join(header)} |"
     yield "|---" * len(header) + "|"
     for row in figures[first]:
         values = {name: (sum if row == FAILED else statistics.median)(rows[row]) for name, rows in figures.items()}
         cells = [f"{value:,.0f}" if value >= 100 or row == FAILED else f"{value:.1f}" for value in values.values()]
-        if CONSUL in values:
-            cells += [f"{values[first] / values[CONSUL]:.2f}" if values[CONSUL] else "", str(TARGETS.get(row, ""))]
         yield f"| {' | '.join([row, *cells])} |"
 
 
@@ -295,12 +286,17 @@ def compare(
     return medians
 
 
+def _start_turn(name: str, program: Sequence[str]) -> turns.Turn:
+    with tempfile.TemporaryDirectory() as directory:
+        return turns.Turn(1, Setup(name, program, Path(directory), 1).measure_starts())
+
+
 def main() -> None:
     """Run the benchmark, and print its tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--services", type=int, default=20, help="at least 4")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--start-rounds", type=int, default=20, help="rounds of commands and starts")
+    turns.add_option(parser)
     parser.add_argument("--idle-seconds", type=float, default=30.0)
     parser.add_argument("--load-seconds", type=float, default=10.0)
     results.add_option(parser)
@@ -316,7 +312,11 @@ def main() -> None:
         echo("Consul was not found, so it is left out. Set CONSUL_PROGRAM")
     measure = partial(Setup.measure, idle_s=options.idle_seconds, load_s=options.load_seconds)
     figures = compare({SHARED: lictor, SEPARATE: lictor, **peer}, options.services, options.rounds, measure)
-    figures |= compare({SINGLE: lictor, **peer}, 1, options.start_rounds, Setup.measure_starts)
+    if options.limit:
+        sides = {name: partial(_start_turn, name, program) for name, program in {SINGLE: lictor, **peer}.items()}
+        columns = turns.compare("starts", sides, [(SINGLE, CONSUL)], options.limit, STARTS)
+        for row in STARTS:
+            figures[row] = {key.replace(row, "ms"): value for key, value in columns.items() if row in key}
     results.save(options.result, figures, Consul=consul)
 
 

@@ -1,19 +1,14 @@
 """Compare durable writes through Lictor's HTTP API with a 3-node etcd, on one machine with fsync enabled.
 
-    .venv/bin/python -m benchmarks.control_plane.replication [--seconds 4] [--rounds 3] [--kills 8] [--registrations
-    10000]
+    python -m benchmarks.control_plane.replication [--limit 40] [--kills 8] [--loads put:64,register:64]
 
-Needs Debian's ``etcd-server``. Interleaves the two systems, and prints medians and the ratios of rates and of server
-CPU time. On a busy machine, use short rounds and rely on CPU time: ``--seconds 1 --rounds 5 --kills 0 --registrations
-2000``.
+Needs Debian's ``etcd-server``. A load names its number of clients. In ``first:64``, the clients connect again for
+each turn, and the percentile is that of their first requests.
 
 With ``--busy N``, N processes for each core spin throughout, each in its own session, like other services of a host.
 With ``--access-control``, a second Lictor cluster replaces etcd, and each write to the first carries an ACL token.
 With ``--audit-log``, Lictor is compared with a Lictor cluster that writes an audit log.
 With ``--history``, a Lictor cluster without its history replaces etcd.
-
-One client's write is a chain of wake-ups, each of which waits for a core. Any other work on the machine therefore
-widens the range, and one or two rounds can mislead.
 """
 
 from __future__ import annotations
@@ -23,6 +18,7 @@ import asyncio
 import base64
 import contextlib
 import functools
+import itertools
 import json
 import os
 import statistics
@@ -33,18 +29,20 @@ import time
 import urllib.request
 import uuid
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 from unittest import mock
 
-from benchmarks.support import results
-from benchmarks.support.cpu_time import cpu_s, time_slices
-from benchmarks.support.http_load import Result, put_request, run_load
+from benchmarks.support import results, turns
+from benchmarks.support.http_clients import Clients
+from benchmarks.support.http_load import put_request, run_load
 from tests.support.ports import free_ports
 
 VALUE = os.urandom(192).hex()[:256].encode()
+LOADS = ("put:1", "follower:1", "put:16", "put:64", "first:64", "register:64")
+TURN_REQUESTS = 10
+"""For each client."""
 
 
 class System(Protocol):
@@ -381,96 +379,31 @@ def busy_cores(processes_per_core: int) -> Iterator[None]:
         yield
 
 
-@dataclass
-class Turn:
-    """One measurement of one system under one load."""
-
-    result: Result
-    cpu_us: float
-    """Of all three servers, for each write."""
-    wake_ups: float
-    """How often a thread of any server was given a core, for each write."""
-
-
-Load = tuple[str, Callable[[], Awaitable[Turn]]]
-"""Its name, and what takes the turn."""
-
-
-async def take_turn(
-    system: System,
-    member: int,
-    make: Callable[[int], bytes],
-    *,
-    clients: int,
-    seconds: float,
-    requests: int | None = None,
-) -> Turn:
-    """Load a member. Raises RuntimeError if any write fails."""
-    pids = system.pids()
-    before = cpu_s(pids)
-    slices_before = time_slices(pids)
-    result = await run_load([system.address(member)], make, connections=clients, seconds=seconds, requests=requests)
-    if result.errors:
-        raise RuntimeError(f"{system.name}: {result.errors[:3]}")
-    writes = len(result.latencies_s)
-    return Turn(result, (cpu_s(pids) - before) / writes * 1e6, (time_slices(pids) - slices_before) / writes)
-
-
-def _from(start: int, make: Callable[[int], bytes], number: int) -> bytes:
-    return make(start + number)
-
-
-def loads(
-    system: System, round_: int, options: argparse.Namespace
-) -> list[tuple[str, Callable[[], Awaitable[Turn]]]]:
-    """Return what a system does in a round."""
+def side(stack: contextlib.ExitStack, system: System, load: str) -> turns.Side:
+    """Return the clients of a load. Each write creates a key or an instance."""
+    kind, _, count = load.partition(":")
     leader = wait_leader(system)
-    puts = [(f"put, {clients} clients", leader, clients) for clients in (1, 16, 64)]
-    puts.append(("put, 1 client, via follower", (leader + 1) % 3, 1))
-    turn, count = functools.partial(take_turn, system), options.registrations
-    register = functools.partial(_from, round_ * count, system.register(leader))
-    return [
-        *(
-            (what, functools.partial(turn, member, system.put(member), clients=clients, seconds=options.seconds))
-            for what, member, clients in puts
-        ),
-        (
-            "registrations, 64 in flight",
-            functools.partial(turn, leader, register, clients=64, seconds=120, requests=count),
-        ),
-    ]
+    member = (leader + 1) % 3 if kind == "follower" else leader
+    make = system.register(member) if kind == "register" else system.put(member)
+    clients = Clients(system.address(member), map(make, itertools.count(LOADS.index(load) * 10**6)), int(count))
+    stack.callback(clients.close)
+    if kind != "first":
+        return turns.Meter(system.pids(), functools.partial(clients.send, TURN_REQUESTS))
+    meter = turns.Meter(system.pids(), functools.partial(clients.send_and_close, TURN_REQUESTS))
+    return lambda: meter()._replace(latencies_s=clients.first_latencies_s)
 
 
-async def measure(systems: list[System], options: argparse.Namespace) -> results.Figures:
-    """Run all measurements and print the table; its ratios are medians of the rounds' ratios."""
-    rounds: dict[str, list[list[Turn]]] = {}
-    for round_ in range(options.rounds):
-        for both in zip(*(loads(system, round_, options) for system in systems), strict=True):
-            # The first of two is not always the same one.
-            order = (0, 1) if round_ % 2 == 0 else (1, 0)
-            taken = {place: await both[place][1]() for place in order}
-            rounds.setdefault(both[0][0], []).append([taken[0], taken[1]])
-    print(f"{'':38}{systems[0].name:>60}{systems[1].name:>60}{'rate':>22}{'CPU':>7}")
+def measure(systems: list[System], options: argparse.Namespace) -> results.Figures:
+    """Run and print all measurements. The first system counts as 1."""
     figures: results.Figures = defaultdict(dict)
-    for what, turns in rounds.items():
-        cells = []
-        for system, found in zip(systems, zip(*turns, strict=True), strict=True):
-            rate, cpu_us = statistics.median(t.result.rate for t in found), statistics.median(t.cpu_us for t in found)
-            p50, p99 = (statistics.median(t.result.percentile_ms(share) for t in found) for share in (0.5, 0.99))
-            wake_ups = statistics.median(t.wake_ups for t in found)
-            cells.append(
-                f"{rate:,.0f}/s p50 {p50:.1f} p99 {p99:.1f} ms, {cpu_us:,.0f} us CPU, {wake_ups:.0f} wake-ups"
-            )
-            values = {"writes/s": rate, "p99 ms": p99, "CPU µs": cpu_us, "wake-ups": wake_ups}
-            figures[what] |= {f"{system.name} {unit}": value for unit, value in values.items()}
-        rates = [second.result.rate / first.result.rate for first, second in turns]
-        ratio = f"{statistics.median(rates):.2f} ({min(rates):.2f} to {max(rates):.2f})"
-        cpu = statistics.median(second.cpu_us / first.cpu_us for first, second in turns)
-        print(f"{what:38}{cells[0]:>60}{cells[1]:>60}{ratio:>22}{cpu:>7.2f}", flush=True)
-        figures[what] |= results.with_range("rate ratio", rates) | {"CPU ratio": cpu}
+    pairs = [(systems[1].name, systems[0].name)]
+    for load in options.loads.split(","):
+        with contextlib.ExitStack() as stack:
+            sides = {system.name: side(stack, system, load) for system in systems}
+            figures[load] = turns.compare(load, sides, pairs, options.limit, also=[turns.RATE, turns.P99])
     if options.kills:
         for system in systems:
-            gaps = [await write_gap_s(system) for _ in range(options.kills)]
+            gaps = [asyncio.run(write_gap_s(system)) for _ in range(options.kills)]
             print(
                 f"{system.name}: write gap at kill -9 of the leader, {options.kills} times: "
                 f"median {statistics.median(gaps):.2f} s, worst {max(gaps):.2f} s"
@@ -482,20 +415,21 @@ async def measure(systems: list[System], options: argparse.Namespace) -> results
 def main() -> None:
     """Parse the options and run."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=4)
-    parser.add_argument("--rounds", type=int, default=3)
+    turns.add_option(parser)
     parser.add_argument("--kills", type=int, default=8)
-    parser.add_argument("--registrations", type=int, default=10_000, help="in each round")
+    parser.add_argument("--loads", default=",".join(LOADS), help="default: %(default)s")
     parser.add_argument("--busy", type=int, default=0, help="spinning processes for each core")
     parser.add_argument("--access-control", action="store_true", help="compare Lictor with and without it")
     parser.add_argument("--audit-log", action="store_true", help="compare Lictor with and without it")
     parser.add_argument("--history", action="store_true", help="compare Lictor with and without it")
     results.add_option(parser)
     options = parser.parse_args()
+    if unknown := set(options.loads.split(",")) - set(LOADS):
+        parser.error(f"there is no load {min(unknown)}; see --help")
     variant = WithAuditLog if options.audit_log else Guarded if options.access_control else None
     baseline = WithoutHistory if options.history else Etcd
     with running(*((Lictor, variant) if variant else (baseline, Lictor))) as systems, busy_cores(options.busy):
-        figures = asyncio.run(measure(systems, options))
+        figures = measure(systems, options)
     results.save(options.result, figures, etcd="etcd" if isinstance(systems[0], Etcd) else "")
 
 

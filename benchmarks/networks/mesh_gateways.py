@@ -1,11 +1,10 @@
 """Compare calls through two mesh gateways with the same path through Envoys.
 
-    python -m benchmarks.networks.mesh_gateways [--seconds 2] [--rounds 3] [--only
-    envoy-http,lictor-http,envoy,lictor]
+    python -m benchmarks.networks.mesh_gateways [--limit 40] [--only envoy-http,lictor-http,envoy,lictor]
 
 The path is that of the mode ``local``: sidecar, local gateway, remote gateway, sidecar, nginx. The sidecars use mTLS
 end to end and check an intention, with ``-http`` for each request. The gateways route by SNI. CPU time is that of all
-four proxies; the gateways' part is listed too. Needs what :mod:`benchmarks.proxy.data_plane` needs.
+four proxies. Needs what :mod:`benchmarks.proxy.data_plane` needs.
 """
 
 from __future__ import annotations
@@ -14,8 +13,6 @@ import argparse
 import subprocess
 import sys
 import tempfile
-import urllib.request
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -26,9 +23,9 @@ from msgspec.structs import replace
 
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_lictor as sidecars
-from benchmarks.proxy.data_plane import HTTP, TCP, Target, caption, free_port, peers, running, wait_for_response
-from benchmarks.support import data_plane_report, results, traffic
-from benchmarks.support.cpu_time import cpu_s
+from benchmarks.proxy import loads
+from benchmarks.proxy.data_plane import HTTP, TCP, Target, free_port, peers, running, wait_for_response
+from benchmarks.support import results, turns
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.rows.linked_trust import LinkedTrust
@@ -47,26 +44,11 @@ from tests.support.trust.certs import TestCA
 SERVER_NAME = "backend.remote.internal"
 
 
-class GatewayTarget(Target):
-    """Its first two processes are the gateways."""
-
-    admin_port = 0
-    """The admin endpoint of Lictor's calling sidecar."""
-
-    def gateways_cpu_s(self) -> float:
-        return cpu_s(process.pid for process in self.processes[:2])
-
-    def handshakes(self) -> int:
-        with urllib.request.urlopen(f"http://{LOOPBACK}:{self.admin_port}/metrics") as response:
-            lines = response.read().decode().splitlines()
-        return sum(int(line.rpartition(" ")[2]) for line in lines if line.startswith("lictor_handshakes_total"))
-
-
 def lictor_specs(
     ca: TestCA, app_port: int, protocol: str, method: str = "GET", far_host: str = LOOPBACK
 ) -> dict[str, sidecars.Spec]:
     """Return the configuration of sidecars and gateways in two clusters with different CAs."""
-    near, far, public, upstream, admin = (free_port() for _ in range(5))
+    near, far, public, upstream = (free_port() for _ in range(4))
     remote_ca = TestCA(trust_domain="remote.consul")
     label = cluster_label(remote_ca.trust_domain, "dc1")
     intention = Intention(source_name="web", destination_name="backend", action="allow", source_peer="near")
@@ -100,9 +82,7 @@ def lictor_specs(
             gateway_port=far,
         ),
         "backend": sidecars.Spec(public, (), update(remote_ca, "backend", public, app_port)),
-        "web": sidecars.Spec(
-            free_port(), (("backend", LOOPBACK, upstream),), update(ca, "web", upstreams=(spec,)), admin_port=admin
-        ),
+        "web": sidecars.Spec(free_port(), (("backend", LOOPBACK, upstream),), update(ca, "web", upstreams=(spec,))),
     }
 
 
@@ -116,9 +96,7 @@ def lictor(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Targ
         path.write_bytes(msgspec.json.encode(item))
         command = [sys.executable, "-m", "benchmarks.proxy.data_plane_lictor", str(path)]
         processes.append(subprocess.Popen(command, cwd=sidecars.ROOT))
-    target = GatewayTarget(_name("lictor", protocol), upstream, processes, protocol)
-    target.admin_port = specs["web"].admin_port
-    return target
+    return Target(_name("lictor", protocol), upstream, processes, protocol)
 
 
 def _peer(name: str, ca: TestCA, port: int, host: str = LOOPBACK) -> GatewayCluster:
@@ -145,7 +123,7 @@ def envoy(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Targe
     """Start four Envoys."""
     configs, upstream = envoy_configs(ca, app_port, protocol)
     processes = [envoys.start(directory, f"mesh-envoy-{protocol}-{name}", item) for name, item in configs.items()]
-    return GatewayTarget(_name("envoy", protocol), upstream, processes, protocol)
+    return Target(_name("envoy", protocol), upstream, processes, protocol)
 
 
 def _name(product: str, protocol: str) -> str:
@@ -160,47 +138,20 @@ MAKERS: dict[str, Callable[..., Target]] = {
 }
 
 
-def measure(target: GatewayTarget, seconds: float) -> tuple[dict[str, float], int]:
-    """Return the figures for kept-alive requests and for new connections, and the number of those connections."""
-    figures = {}
-    for unit, close in (("request", False), ("connection", True)):
-        total_s, gateways_s = target.cpu_s(), target.gateways_cpu_s()
-        done = traffic.wrk(f"http://{LOOPBACK}:{target.port}/", seconds, close=close)
-        figures[f"{unit}s/s"] = done.rate
-        figures[f"CPU µs per {unit}"] = (target.cpu_s() - total_s) / done.requests * 1e6
-        figures[f"CPU µs per {unit}, gateways only"] = (target.gateways_cpu_s() - gateways_s) / done.requests * 1e6
-    return figures, done.requests
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=2)
-    parser.add_argument("--rounds", type=int, default=3)
+    turns.add_option(parser)
     parser.add_argument("--only", default=",".join(MAKERS))
     results.add_option(parser)
     options = parser.parse_args()
-    options.apart = False
-    rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    connections: dict[str, int] = defaultdict(int)
     with (
         tempfile.TemporaryDirectory() as name,
-        running(Path(name), options.only.split(","), makers=MAKERS) as started,
+        running(Path(name), options.only.split(","), makers=MAKERS) as targets,
     ):
-        targets = [target for target in started if isinstance(target, GatewayTarget)]
         for target in targets:
             wait_for_response(f"http://{LOOPBACK}:{target.port}/")
-        for _ in range(options.rounds):
-            for target in targets:
-                figures, count = measure(target, options.seconds)
-                connections[target.name] += count
-                for what, value in figures.items():
-                    rounds[target.name][what].append(value)
-        handshakes = {target.name: target.handshakes() for target in targets if target.admin_port}
-    print(data_plane_report.table(rounds), end="")
-    for name, count in handshakes.items():
-        print(f"{name}: TLS handshakes across the link: {count}, for {connections[name]:,} app connections")
-    print(caption(options))
-    results.save(options.result, results.medians(rounds), **peers(list(rounds)))
+        figures = loads.compare(targets, loads.CALLS, loads.BESIDE_ENVOY, options.limit)
+    results.save(options.result, figures, **peers(options.only.split(",")))
 
 
 if __name__ == "__main__":

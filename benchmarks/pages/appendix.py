@@ -1,10 +1,11 @@
-"""The tables of docs/performance.md, by the name of their benchmark."""
+"""The tables of the documents, by the name of their benchmark."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
 from benchmarks.pages.tables import Column, Row, Table
+from benchmarks.support.turns import CPU, P99, RATE
 
 LICTOR = [Column("Lictor", "Lictor")]
 
@@ -17,76 +18,63 @@ def _rate(key: str, title: str) -> Row:
     return Row(key, title, higher_is_better=True)
 
 
-def _rate_ratio(key: str, title: str) -> Column:
-    return Column(key, title, higher_is_better=True, is_ratio=True)
+def _ratio(sides: str, title: str, measure: str = CPU) -> Column:
+    return Column(f"{sides} {measure}", title, higher_is_better=measure == RATE, is_ratio=True)
 
+
+def _cpu(ours: str, **peers: str) -> list[Column]:
+    """Return the columns of a side's CPU time, and of its ratios to the other sides, which have these titles."""
+    ratios = (_ratio(f"{ours}/{peer}", f"CPU, {title} = 1") for peer, title in peers.items())
+    return [Column(f"{ours} {CPU}", "CPU, µs"), *ratios]
+
+
+CALIBRATION = Table(
+    "CPU, the original = 1",
+    [_ratio("same/Lictor", "An identical copy"), _ratio("slower/Lictor", "A copy that is 10% slower")],
+    [Row("mixed:1", "The everyday mix, one client")],
+)
 
 # Sidecars and gateways
 
 HTTP_PATHS = {
-    "pair": "Two sidecars, HTTP/1.1",
+    "pair": "Two sidecars, typical requests",
+    "heavy": "Two sidecars, large requests",
     "gateway": "Gateway and sidecar, HTTP/1.1 clients",
     "http2": "Gateway and sidecar, HTTP/2 clients",
     "tls": "Gateway and sidecar, a full TLS handshake per request",
-    "resumed": "Gateway and sidecar, a resumed TLS session per request",
 }
-HTTP_COLUMNS = [
-    Column("Lictor requests/s", "Lictor, requests/s", ["HAProxy requests/s"], higher_is_better=True),
-    Column("HAProxy requests/s", "HAProxy, requests/s"),
-    Column("Lictor CPU ratio", "CPU per request, HAProxy = 1", is_ratio=True),
+HTTP = [Table("Per request", _cpu("Lictor", HAProxy="HAProxy"), _rows(HTTP_PATHS))]
+CALLS = _rows({"requests": "Per request", "connections": "Per new connection"})
+TCP_PEERS = {"haproxy": "HAProxy", "envoy": "Envoy", "consul": "Consul's proxy"}
+TCP = [
+    Table("Two proxies", _cpu("lictor", **TCP_PEERS), [*CALLS, Row("bulk", "Per MB of a bulk transfer")]),
+    Table(
+        "Memory, KiB",
+        [Column("lictor", "Lictor", list(TCP_PEERS)), *(Column(*peer) for peer in TCP_PEERS.items())],
+        [Row("KiB per idle connection", "Per idle connection")],
+    ),
 ]
-HTTP = [
-    Table("Typical requests", HTTP_COLUMNS, _rows(HTTP_PATHS, ", typical")),
-    Table("Large requests", HTTP_COLUMNS, _rows(HTTP_PATHS, ", heavy")),
-]
-TCP = Table(
-    "Two proxies",
-    [
-        Column("lictor", "Lictor", ["haproxy", "envoy", "consul"]),
-        Column("haproxy", "HAProxy"),
-        Column("envoy", "Envoy"),
-        Column("consul", "Consul's proxy"),
-        Column("lictor-to-envoy", "Lictor calling Envoy", ["envoy"]),
-        Column("haproxy-plain", "HAProxy without TLS"),
-        Column("direct", "No proxy"),
-    ],
-    [
-        _rate("requests/s", "Requests/s"),
-        _rate("connections/s", "New connections/s"),
-        _rate("bulk MB/s", "Bulk transfer, MB/s"),
-        Row("CPU µs per request", "CPU per request, µs"),
-        Row("CPU µs per connection", "CPU per new connection, µs"),
-        Row("CPU-s per GB", "CPU per GB, s"),
-        Row("KiB per idle connection", "Memory per idle connection, KiB"),
-    ],
-)
-CPU_ROWS = _rows({"CPU µs per request": "Per request", "CPU µs per connection": "Per new connection"})
 GRPC = Table(
-    "CPU per call, µs",
-    [Column("Lictor", "Lictor", ["Envoy"]), Column("Envoy", "Envoy")],
-    _rows({"grpc": "Balanced and authorized per call", "tcp": "Relayed as TCP"}, ": CPU µs per call"),
+    "Per call",
+    _cpu("Lictor", Envoy="Envoy"),
+    _rows({"grpc": "Balanced and authorized per call", "tcp": "Relayed as TCP"}),
 )
 GATEWAYS = Table(
-    "CPU of all proxies, µs",
-    [
-        Column("lictor-http", "Lictor, HTTP", ["envoy-http"]),
-        Column("envoy-http", "Envoy, HTTP"),
-        Column("lictor", "Lictor, TCP", ["envoy"]),
-        Column("envoy", "Envoy, TCP"),
-    ],
-    CPU_ROWS,
+    "CPU of all proxies, Envoy = 1", [_ratio("lictor-http/envoy-http", "HTTP"), _ratio("lictor/envoy", "TCP")], CALLS
 )
-TRANSPARENT = Table(
-    "Cost",
-    [Column("transparent", "Transparent", ["declared"]), Column("declared", "Declared upstream")],
-    [
-        Row("CPU µs per request", "CPU per request, µs"),
-        Row("CPU µs per new connection", "CPU per new connection, µs"),
-        Row("first call of a new sidecar, ms", "First call of a new sidecar, ms"),
-        Row("first call to a further service, ms", "First call to a further service, ms"),
-        Row("second call, ms", "Second call, ms"),
-    ],
-)
+TRANSPARENT = [
+    Table(
+        "Transparent",
+        _cpu("transparent", declared="declared upstream"),
+        _rows({"request": "Per request", "new connection": "Per new connection"}),
+    ),
+    Table(
+        "Time, ms",
+        [Column("transparent", "Transparent", ["declared"]), Column("declared", "Declared upstream")],
+        [Row("first call to a further service, ms", "First call to a service")],
+    ),
+]
+JWT = Table("The verifying sidecar", _cpu("checked", unchecked="without verification"), CALLS[:1])
 KEY_EXCHANGE = Table(
     "Post-quantum support",
     [
@@ -111,19 +99,16 @@ FOOTPRINT = [
         [
             Row("Memory (PSS) of the sidecars, MiB", "Memory (PSS) of the sidecars, MiB"),
             Row("Idle CPU of those and their agent, ms/s", "Idle CPU of the sidecars and their agent, ms/s"),
-            Row("p99 of calls, none saturated, ms", "99th percentile of calls, ms"),
             Row("p99 of the others, one saturated, ms", "99th percentile while another service is saturated, ms"),
-            _rate("Requests/s of the saturated service", "Requests/s of the saturated service"),
             Row("Failed calls of the others, all rounds", "Failed calls"),
         ],
     ),
+]
+STARTS = [
     Table(
-        "Time, ms",
-        [Column("Lictor", "Lictor", ["Consul"]), Column("Consul", "Consul")],
-        [
-            Row(f"{title}, ms", title)
-            for title in ("`kv get`", "`catalog services`", "Start of a `-dev` agent", "Start of one sidecar")
-        ],
+        "Time",
+        [Column("Lictor ms", "Lictor, ms"), _ratio("Lictor/Consul", "Consul = 1", "ms")],
+        [Row(f"{title}, ms", title) for title in ("`kv get`", "Start of a `-dev` agent", "Start of one sidecar")],
     ),
 ]
 
@@ -175,6 +160,20 @@ BAD_INSTANCES = [
         _rows(UNEQUAL_INSTANCES),
     ),
 ]
+FLEET_SCORES = {
+    "Fleets": "Fleets",
+    **{
+        f"{calls}, {policy}, %": f"{calls} with {policy}, %"
+        for calls in ("Failed calls", "Slow calls")
+        for policy in ("Lictor", "round robin", "least request")
+    },
+    "Harmed, %": "Harmed fleets, %",
+    "Harmed, worst": "The worst harm, points",
+    "Missed benefit, failed calls, %": "Fleets with a missed benefit in failed calls, %",
+    "Missed benefit, slow calls, %": "Fleets with a missed benefit in slow calls, %",
+    "Share not recovered, %": "Fleets in which a share has not recovered, %",
+}
+FLEETS = Table("Score", [Column("usual", "Usual mix"), Column("harder", "Harder mix")], _rows(FLEET_SCORES))
 NETWORKS = Table(
     "Case",
     [
@@ -187,13 +186,17 @@ NETWORKS = Table(
         Row("downloads: median ms", "Four downloads fill 50 Mbit/s: median of small calls, ms"),
         _rate("downloads: MB/s", "Four downloads fill 50 Mbit/s: their speed, MB/s"),
         Row("loss: p90 ms", "1 MB/s of calls, 40 ms apart, with 0.5% loss: 90th percentile, ms"),
-        Row("large_packets: failed small calls of 200", "Large packets are dropped: failed small calls, of 200"),
-        Row("large_packets: failed large calls of 5", "Large packets are dropped: failed large calls, of 5"),
-        Row("firewall: failed calls of 200", "A firewall forgets its connections: failed calls, of 200"),
         Row("outage: lost connections of 5", "An outage of 30 s: lost connections, of 5"),
         _rate("tcp_stream: MB/s", "One TCP stream, 150 ms apart: MB/s"),
         _rate("grpc_stream: MB/s", "One gRPC stream, 150 ms apart: MB/s"),
     ],
+)
+STALLS = NETWORKS._replace(
+    rows=[
+        Row("large_packets: failed small calls of 200", "Large packets are dropped: failed small calls, of 200"),
+        Row("large_packets: failed large calls of 5", "Large packets are dropped: failed large calls, of 5"),
+        Row("firewall: failed calls of 200", "A firewall forgets its connections: failed calls, of 200"),
+    ]
 )
 FAULTS = {
     "kill": "killed",
@@ -237,10 +240,10 @@ OVERLOAD = [
 
 REQUESTS = {
     "flags": "Write a key with flags",
-    "cas": "Compare-and-set",
     "lock": "Acquire a lock",
     "txn": "Transaction",
     "register": "Register in the catalog",
+    "service": "Register with the agent",
     "read": "Read a key",
     "consistent": "Read a key with `?consistent`",
     "stale": "Read a key with `?stale`",
@@ -248,43 +251,33 @@ REQUESTS = {
     "health": "Health of 3 instances",
     "renew": "Renew a session",
     "mixed": "A mix of reads, writes and renewals",
-    "put-at-leader": "A plain `PUT`, sent directly to the leader",
 }
 EVERYDAY_COLUMNS = [
-    Column("Lictor per s", "Requests/s"),
-    _rate_ratio("Lictor rate ratio", "Rate, Consul = 1"),
-    Column("Lictor CPU µs", "CPU, µs"),
-    Column("Lictor CPU ratio", "CPU, Consul = 1", is_ratio=True),
+    Column(f"Lictor {RATE}", "Requests/s"),
+    _ratio("Lictor/Consul", "Rate, Consul = 1", RATE),
+    *_cpu("Lictor", Consul="Consul"),
 ]
 EVERYDAY = [
     Table("16 clients", EVERYDAY_COLUMNS, _rows(REQUESTS)),
-    Table("One client", EVERYDAY_COLUMNS, [Row(f"{kind}:1", REQUESTS[kind]) for kind in ("flags", "read", "renew")]),
+    Table("One client", EVERYDAY_COLUMNS, [Row(f"{kind}:1", REQUESTS[kind]) for kind in ("flags", "read")]),
 ]
 WRITES = _rows(
-    {
-        "put, 1 clients": "1 client",
-        "put, 16 clients": "16 clients",
-        "put, 64 clients": "64 clients",
-        "put, 1 client, via follower": "1 client, through a follower",
-        "registrations, 64 in flight": "Registrations, 64 in flight",
-    }
+    {"put:1": "Keys, one client", "put:64": "Keys, 64 clients", "register:64": "Registrations, 64 clients"}
 )
-
-
-def _beside_etcd(unit: str) -> list[Column]:
-    return [Column(f"lictor {unit}", f"Lictor, {unit}", [f"etcd {unit}"]), Column(f"etcd {unit}", f"etcd, {unit}")]
-
-
 REPLICATION = [
     Table(
         "Load",
         [
-            Column("lictor writes/s", "Writes/s"),
-            _rate_ratio("rate ratio", "Rate, etcd = 1"),
-            *_beside_etcd("p99 ms"),
-            *_beside_etcd("CPU µs"),
+            Column(f"lictor {RATE}", "Writes/s"),
+            _ratio("lictor/etcd", "Rate, etcd = 1", RATE),
+            *_cpu("lictor", etcd="etcd"),
         ],
         WRITES,
+    ),
+    Table(
+        "99th percentile",
+        [Column(f"lictor {P99}", "Lictor, ms"), _ratio("lictor/etcd", "etcd = 1", P99)],
+        [*WRITES, Row("first:64", "First requests of 64 new connections")],
     ),
     Table(
         "After `kill -9` of the leader",
@@ -318,8 +311,6 @@ LARGE_REQUESTS = Table(
     "CPU per response, ms",
     [Column("Lictor CPU ms", "Lictor", ["Consul CPU ms"]), Column("Consul CPU ms", "Consul")],
     [
-        Row("new-token", "Create a token, 16 clients"),
-        Row("import", "Transaction of 64 writes, 50 clients"),
         Row("export", "Export all keys, 4 clients"),
         Row("folder", "List the two folders of all keys, 16 clients"),
         Row("watchers", "Watch 1,000 keys, 200 clients with their own tokens"),
@@ -327,28 +318,14 @@ LARGE_REQUESTS = Table(
         Row("filter", "Health of 2,000 instances, filtered to 20, 16 clients"),
         Row("services", "List services, 16 clients"),
         Row("nodes", "List nodes, 16 clients"),
-        Row("tokens", "List tokens, 16 clients"),
     ],
 )
-AUDIT_LOG = Table(
-    "With the audit log",
-    [_rate_ratio("rate ratio", "Rate, without it = 1"), Column("CPU ratio", "CPU, without it = 1", is_ratio=True)],
-    WRITES,
-)
-HISTORY = [
-    Table(
-        "Write",
-        [Column("Lictor", "Added CPU on each server, µs")],
-        _rows({"put": "A key", "register": "A registration"}, ", added CPU µs"),
-    ),
-    Table("With the history", [_rate_ratio("rate ratio", "Rate, without it = 1")], WRITES),
-]
-REMOTE_READS = {
-    "polled, added ms": "added latency of a polled URL, ms",
-    "new, added ms": "added latency of a new URL, ms",
-    "via an agent, added ms": "added latency through a client agent, ms",
-    "CPU ms": "CPU of both servers per read, ms",
-}
+
+
+def _feature(title: str, sides: str) -> list[Table]:
+    return [Table(f"With {title}", [_ratio(sides, "CPU, without = 1")], [Row("put:16", "Keys, 16 clients")])]
+
+
 REMOTE_WATCHES = {
     "KiB": "traffic on the link, KiB",
     "local CPU ms": "CPU of the local server, ms",
@@ -361,11 +338,6 @@ FEDERATED = [
     Column("Consul, ACLs", "Consul with ACLs"),
 ]
 FEDERATION = [
-    Table(
-        "Reads",
-        FEDERATED,
-        [Row(f"{ms} ms: {key}", f"{ms} ms apart: {title}") for ms in (0, 40) for key, title in REMOTE_READS.items()],
-    ),
     Table(
         "1,000 blocking queries and one change",
         FEDERATED,
@@ -411,17 +383,21 @@ ACTIVITIES = {
 }
 
 TABLES: Mapping[str, Sequence[Table]] = {
+    "calibration": [CALIBRATION],
+    "fleets": [FLEETS],
     "http_proxy": HTTP,
-    "tcp_proxy": [TCP],
+    "tcp_proxy": TCP,
     "grpc": [GRPC],
     "egress": [GATEWAYS],
     "mesh_gateways": [GATEWAYS],
-    "transparent": [TRANSPARENT],
-    "jwt": [Table("Per request", LICTOR, [Row("added CPU %", "Added CPU of the verifying sidecar, %")])],
+    "transparent": TRANSPARENT,
+    "jwt": [JWT],
     "key_exchange": [KEY_EXCHANGE],
     "footprint": FOOTPRINT,
+    "starts": STARTS,
     "bad_instances": BAD_INSTANCES,
     "networks": [NETWORKS],
+    "stalls": [STALLS],
     "failover": [FAILOVER],
     "hand_over": [Table("The leader stops gracefully", LICTOR, HAND_OVER)],
     "overload": OVERLOAD,
@@ -431,9 +407,9 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "dns": [Table("CPU per query, µs", LICTOR, _rows({"first": "Cold cache", "again": "Warm cache"}, ", CPU µs"))],
     "propagation": [PROPAGATION],
     "large_requests": [LARGE_REQUESTS],
-    "acl": [Table("Per KV write", LICTOR, [Row("added CPU µs", "Added CPU, µs")])],
-    "audit_log": [AUDIT_LOG],
-    "history": HISTORY,
+    "acl": _feature("ACLs", "with access control/lictor"),
+    "audit_log": _feature("the audit log", "with the audit log/lictor"),
+    "history": _feature("the history", "lictor/without the history"),
     "federation": FEDERATION,
     "scale": [SCALE],
     "wide_service": [Table("Per change", LICTOR, _rows(WIDE_SERVICE))],

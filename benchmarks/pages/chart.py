@@ -10,7 +10,7 @@ from typing import NamedTuple
 BLUE = "#1f618d"
 ORANGE = "#ca6f1e"
 GRAY = "#566573"
-WIDTH = 960
+WIDTH = 1040
 MARGIN = 12
 AXIS_LEFT = 490
 AXIS_RIGHT = 820

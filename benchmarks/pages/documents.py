@@ -14,6 +14,9 @@ from benchmarks.support import results
 from benchmarks.support.results import Result
 
 LINE_CHARS = 120
+PAGE = "docs/performance.md"
+OTHER_PAGES = {"figures": "README.md", "fleets": "docs/design/load-balancing.md"}
+"""By the name of the part that each has."""
 
 
 def result_path(root: Path, name: str) -> Path:
@@ -28,17 +31,16 @@ def read_results(root: Path) -> dict[str, Result]:
 
 def render(root: Path, published: Mapping[str, Result]) -> dict[Path, str]:
     """Return the content that each generated file should have. Raises MissingFigure."""
-    page = root / "docs/performance.md"
-    readme = root / "README.md"
-    text = page.read_text("utf-8")
-    for name, result in published.items():
-        text = placed(text, name, _section(name, result))
-    text = placed(text, "summary", _bullets(summary.page_sentences(published)))
-    return {
-        page: text,
-        readme: placed(readme.read_text("utf-8"), "figures", _bullets(summary.readme_sentences(published))),
-        **{root / f"docs/images/performance-{name}.svg": svg for name, svg in summary.charts(published).items()},
-    }
+    parts = {name: _section(name, result) for name, result in published.items()}
+    parts["summary"] = _bullets(summary.page_sentences(published))
+    parts["precision"] = _wrapped(summary.precision(published))
+    parts["figures"] = _bullets(summary.readme_sentences(published))
+    texts = {page: (root / page).read_text("utf-8") for page in (PAGE, *OTHER_PAGES.values())}
+    for name, content in parts.items():
+        page = OTHER_PAGES.get(name, PAGE)
+        texts[page] = placed(texts[page], name, content)
+    texts |= {f"docs/images/performance-{name}.svg": svg for name, svg in summary.charts(published).items()}
+    return {root / page: text for page, text in texts.items()}
 
 
 def write(files: Mapping[Path, str]) -> list[Path]:
@@ -71,6 +73,7 @@ def _origin(result: Result) -> str:
         f"Measured on release {result.release} ({result.date}, commit {result.commit}).",
         f"Machine: {result.machine}; {result.python}.",
         f"Peers: {peers}." if peers else "",
+        f"The machine was busy: other programs used {result.other_load:g} cores." if result.was_busy else "",
     ]
     return " ".join(filter(None, sentences))
 

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from benchmarks.pages.chart import BLUE, ORANGE, Bar, chart
-from benchmarks.pages.tables import MissingFigure, number
+from benchmarks.pages.chart import BLUE, GRAY, ORANGE, Bar, chart
+from benchmarks.pages.tables import MissingFigure, number, ratio_in
 from benchmarks.support.results import Result
+from benchmarks.support.turns import CPU, NO_DIFFERENCE, P99, Ratio
 
 Results = Mapping[str, Result]
-RATIO = ""
-"""In place of a peer's column: Lictor's column is already relative to the peer."""
 
 
 class Comparison(NamedTuple):
-    """A figure of Lictor beside a peer's. The README's worst results are chosen among these."""
+    """A figure of Lictor beside a peer's. Lower is better. The README's worst results are chosen among these."""
 
     label: str
     peer: str
@@ -23,7 +22,8 @@ class Comparison(NamedTuple):
     row: str
     ours: str
     theirs: str
-    higher_is_better: bool = False
+    measure: str = ""
+    """For a timed comparison, which has a ratio and its interval. Without it, ``ours`` and ``theirs`` are columns."""
     floor: float = 1e-9
     """A smaller value counts as this, so that a peer without failed calls has a finite advantage."""
     sentence: str = ""
@@ -32,71 +32,86 @@ class Comparison(NamedTuple):
     def values(self, published: Results) -> tuple[float, float]:
         """Return Lictor's value and the peer's."""
         result = published[self.benchmark]
-        theirs = 1.0 if self.theirs == RATIO else figure(result, self.row, self.theirs)
-        return figure(result, self.row, self.ours), theirs
+        ours, theirs = (f"{side} {self.measure}".strip() for side in (self.ours, self.theirs))
+        return figure(result, self.row, ours), figure(result, self.row, theirs)
+
+    def ratio(self, published: Results) -> Ratio:
+        """Return the ratio of a timed comparison."""
+        values = published[self.benchmark].figures.get(self.row, {})
+        return ratio_in(values, f"{self.ours}/{self.theirs} {self.measure}")
 
     def advantage(self, published: Results) -> float:
-        """Return how many times better Lictor is. Below 1, it is worse."""
+        """Return how many times better Lictor is. Below 1, it is worse. Without a clear difference, it is 1."""
+        if self.measure:
+            ratio = self.ratio(published)
+            return 1 / ratio.value if ratio.is_clear else 1.0
         ours, theirs = (max(value, self.floor) for value in self.values(published))
-        return ours / theirs if self.higher_is_better else theirs / ours
+        return theirs / ours
+
+    def text(self, published: Results) -> str:
+        """Return the ratio with its interval, or else both values."""
+        return str(self.ratio(published)) if self.measure else " against ".join(map(number, self.values(published)))
 
 
 _PACKETS = "If a network drops large packets, {ours} of 200 small calls fail with Lictor, and {theirs} with {peer}."
 _FIREWALL = "If a firewall forgets its connections, {ours} of 200 calls fail with Lictor, and {theirs} with {peer}."
 _SHARED = " Lictor's calls share a connection, so they stall together."
-_SIDECAR_START = "A sidecar takes {ours} ms to start. The built-in proxy of {peer} takes only {theirs} ms."
-_AGENT_START = "A development agent takes {ours} ms to start. That of {peer} takes only {theirs} ms."
-_REGISTRATIONS = "With 64 registrations in flight, the slowest 1% take {ours} ms. With {peer}, they take {theirs} ms."
+_SIDECAR_START = "A sidecar takes {ratio} times as long to start as the built-in proxy of {peer}."
+_AGENT_START = "A development agent takes {ratio} times as long to start as that of {peer}."
+_REGISTRATIONS = "With 64 registrations in flight, the slowest 1% take {ratio} times as long as with {peer}."
 _MEMORY = "Memory (PSS) of the sidecars, MiB"
+
+HTTP = Comparison("CPU per HTTP request", "HAProxy", "http_proxy", "pair", "Lictor", "HAProxy", CPU)
+LARGE_HTTP = HTTP._replace(label="CPU per large HTTP request", row="heavy")
+MIX = Comparison("CPU for a mix of reads and writes", "Consul", "everyday", "mixed", "Lictor", "Consul", CPU)
+WRITES = Comparison("CPU per write at the leader", "etcd", "replication", "put:64", "lictor", "etcd", CPU)
+SERVER_HEADLINES = [
+    MIX,
+    MIX._replace(label="CPU per registration with an agent", row="service"),
+    MIX._replace(label="CPU per consistent read", row="consistent"),
+    MIX._replace(label="CPU per write of a lone client", row="flags:1"),
+    WRITES,
+    WRITES._replace(label="CPU per registration at the leader", row="register:64"),
+]
+HEADLINES = [HTTP, LARGE_HTTP, *SERVER_HEADLINES]
 
 # fmt: off
 PROXIES = [
-    Comparison("CPU per HTTP request", "HAProxy", "http_proxy", "pair, typical", "Lictor CPU ratio", RATIO),
-    Comparison("CPU per large HTTP request", "HAProxy", "http_proxy", "pair, heavy", "Lictor CPU ratio", RATIO),
-    Comparison("CPU per TLS handshake at a gateway", "HAProxy", "http_proxy", "tls, typical", "Lictor CPU ratio",
-               RATIO),
-    Comparison("CPU per gRPC call", "Envoy", "grpc", "grpc: CPU µs per call", "Lictor", "Envoy"),
-    Comparison("CPU per new TCP connection", "Envoy", "tcp_proxy", "CPU µs per connection", "lictor", "envoy"),
-    Comparison("Speed of a bulk transfer", "Envoy", "tcp_proxy", "bulk MB/s", "lictor", "envoy",
-               higher_is_better=True),
+    HTTP,
+    LARGE_HTTP,
+    HTTP._replace(label="CPU per TLS handshake at a gateway", row="tls"),
+    Comparison("CPU per gRPC call", "Envoy", "grpc", "grpc", "Lictor", "Envoy", CPU),
+    Comparison("CPU per new TCP connection", "Envoy", "tcp_proxy", "connections", "lictor", "envoy", CPU),
+    Comparison("CPU for a bulk transfer", "Envoy", "tcp_proxy", "bulk", "lictor", "envoy", CPU),
     Comparison("Slow calls if one of two instances is slow", "Envoy", "bad_instances", "one_slow, %", "lictor",
                "least-request", floor=1),
     Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
                "lictor", "envoy", floor=1),
-    Comparison("Failed calls if large packets are dropped", "Envoy", "networks",
+    Comparison("Failed calls if large packets are dropped", "Envoy", "stalls",
                "large_packets: failed small calls of 200", "lictor", "envoy", floor=1, sentence=_PACKETS + _SHARED),
-    Comparison("Failed calls if a firewall forgets connections", "Envoy", "networks", "firewall: failed calls of 200",
+    Comparison("Failed calls if a firewall forgets connections", "Envoy", "stalls", "firewall: failed calls of 200",
                "lictor", "envoy", floor=1, sentence=_FIREWALL + _SHARED),
-    Comparison("Mesh gateways behind a forgetful firewall: failed calls", "Envoy", "networks",
+    Comparison("Mesh gateways behind a forgetful firewall: failed calls", "Envoy", "stalls",
                "firewall: failed calls of 200", "lictor-gateways", "envoy", floor=1,
                sentence=_FIREWALL.replace("Lictor", "Lictor's mesh gateways") + _SHARED),
     Comparison("Memory of 20 sidecars in one process", "Consul", "footprint", _MEMORY, "Lictor, -all", "Consul"),
     Comparison("Memory of 20 separate sidecars", "Consul", "footprint", _MEMORY, "Lictor, separate", "Consul"),
-    Comparison("Time to start a sidecar", "Consul", "footprint", "Start of one sidecar, ms", "Lictor", "Consul",
-               sentence=_SIDECAR_START),
+    Comparison("Time to start a sidecar", "Consul", "starts", "Start of one sidecar, ms", "Lictor", "Consul",
+               "ms", sentence=_SIDECAR_START),
 ]
 SERVERS = [
-    Comparison("KV writes per second, 16 clients", "Consul", "everyday", "flags", "Lictor rate ratio", RATIO,
-               higher_is_better=True),
-    Comparison("KV reads per second, 16 clients", "Consul", "everyday", "read", "Lictor rate ratio", RATIO,
-               higher_is_better=True),
-    Comparison("KV writes per second, one client", "Consul", "everyday", "flags:1", "Lictor rate ratio", RATIO,
-               higher_is_better=True),
-    Comparison("KV reads per second, one client", "Consul", "everyday", "read:1", "Lictor rate ratio", RATIO,
-               higher_is_better=True),
-    Comparison("Durable writes per second at the leader", "etcd", "replication", "put, 16 clients", "rate ratio",
-               RATIO, higher_is_better=True),
-    Comparison("Registrations per second at the leader", "etcd", "replication", "registrations, 64 in flight",
-               "rate ratio", RATIO, higher_is_better=True),
-    Comparison("99th percentile of registrations", "etcd", "replication", "registrations, 64 in flight",
-               "lictor p99 ms", "etcd p99 ms", sentence=_REGISTRATIONS),
+    *SERVER_HEADLINES,
+    WRITES._replace(label="99th percentile of writes", measure=P99),
+    WRITES._replace(label="99th percentile of first requests", row="first:64", measure=P99),
+    WRITES._replace(label="99th percentile of registrations", row="register:64", measure=P99,
+                    sentence=_REGISTRATIONS),
     Comparison("Time without writes after the leader dies", "etcd", "replication", "kill, s", "lictor", "etcd"),
     Comparison("CPU to list 2,000 instances for 50 clients", "Consul", "large_requests", "wide", "Lictor CPU ms",
                "Consul CPU ms"),
     Comparison("Latency beside clients that list 2,000 instances", "Consul", "overload", "wide",
                "Lictor p99 ms, agents", "Consul p99 ms, agents"),
-    Comparison("Time to start an agent", "Consul", "footprint", "Start of a `-dev` agent, ms", "Lictor", "Consul",
-               sentence=_AGENT_START),
+    Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
+               "ms", sentence=_AGENT_START),
 ]
 # fmt: on
 
@@ -115,9 +130,9 @@ def readme_sentences(published: Results) -> list[str]:
     worst = ranked[-1]
     next_worst = [one for one in ranked if one.benchmark != worst.benchmark][-1]
     return [
-        _proxy_cpu(published["http_proxy"]),
+        _proxy_cpu(published),
         _failover(published["failover"]),
-        _everyday(published["everyday"]),
+        _everyday(published),
         _loss("A weak point", next_worst, published),
         _loss("The worst result", worst, published),
     ]
@@ -129,11 +144,18 @@ def page_sentences(published: Results) -> list[str]:
     return [*chosen, _balancing(published["bad_instances"]), _scale(published["scale"]), weak, worst]
 
 
-def _proxy_cpu(result: Result) -> str:
-    typical, heavy = (figure(result, f"pair, {mix}", "Lictor CPU ratio") for mix in ("typical", "heavy"))
+def precision(published: Results) -> str:
+    """Return how precise the headline rows are."""
+    widest = max(one.ratio(published).error for one in HEADLINES)
+    return f"The widest interval of these {len(HEADLINES)} rows is ±{widest:.1%}."
+
+
+def _proxy_cpu(published: Results) -> str:
+    result = published[HTTP.benchmark]
     text = (
-        f"Two sidecars use {_change(typical, 'less')} CPU per HTTP request than two proxies of "
-        f"{_peer(result, 'HAProxy')} with mTLS. With large requests, they use {_change(heavy, 'less')}."
+        f"Against two proxies of {_peer(result, HTTP.peer)} with mTLS, two sidecars "
+        f"{_cpu(HTTP.ratio(published))} for typical HTTP requests. "
+        f"For large requests, they {_cpu(LARGE_HTTP.ratio(published))}."
     )
     return _sentence("Proxies", text, result)
 
@@ -143,11 +165,13 @@ def _failover(result: Result) -> str:
     return _sentence("Failover", f"When the leader is killed, writes resume after {pause_s} s.", result)
 
 
-def _everyday(result: Result) -> str:
-    writes, reads = (figure(result, kind, "Lictor rate ratio") for kind in ("flags", "read"))
+def _everyday(published: Results) -> str:
+    result = published[MIX.benchmark]
+    ratios = [MIX._replace(row=row).ratio(published) for row in result.figures]
     text = (
-        f"With 16 clients, an agent serves {_change(writes, 'fewer')} KV writes per second than one of "
-        f"{_peer(result, 'Consul')}. It serves {_change(reads, 'fewer')} reads."
+        f"Against {_peer(result, MIX.peer)}, an agent and its servers {_cpu(MIX.ratio(published))} for a mix of "
+        f"everyday requests. For the best kind of request, they {_cpu(min(ratios))}. "
+        f"For the worst, they {_cpu(max(ratios))}."
     )
     return _sentence("Writes and reads", text, result)
 
@@ -178,28 +202,26 @@ def _loss(title: str, one: Comparison, published: Results) -> str:
     result = published[one.benchmark]
     peer = _peer(result, one.peer)
     ours, theirs = map(number, one.values(published))
-    text = one.sentence.format(ours=ours, theirs=theirs, peer=peer)
-    return _sentence(title, text or f"{one.label}: {_verdict(one.advantage(published))} than {peer}.", result)
+    text = one.sentence.format(ours=ours, theirs=theirs, peer=peer, ratio=one.text(published))
+    if text and one.advantage(published) != 1:
+        return _sentence(title, text, result)
+    base = f"where {peer} is 1" if one.measure else f"with {peer}"
+    return _sentence(title, f"{one.label}: {one.text(published)}, {base}.", result)
 
 
 def _sentence(title: str, text: str, result: Result) -> str:
-    return f"**{title}.** {text} Measured on release {result.release}."
+    machine = ", on a busy machine" if result.was_busy else ""
+    return f"**{title}.** {text} Measured on release {result.release}{machine}."
 
 
-def _change(ratio: float, less: str) -> str:
-    return f"{abs(ratio - 1):.0%} {less if ratio < 1 else 'more'}"
+def _cpu(ratio: Ratio) -> str:
+    if ratio.is_clear:
+        return f"use {ratio.value:.2f} times the CPU {ratio.interval}"
+    return f"show {NO_DIFFERENCE} in CPU {ratio.interval}"
 
 
 def _peer(result: Result, name: str) -> str:
     return f"{name} {result.peers.get(name, '')}".strip()
-
-
-def _verdict(advantage: float) -> str:
-    factor = max(advantage, 1 / advantage)
-    if round(factor, 2) == 1:
-        return "equal"
-    digits = 0 if factor >= 10 else 2 if factor < 1.1 else 1
-    return f"{factor:.{digits}f}× {'better' if advantage >= 1 else 'worse'}"
 
 
 def _ranked(comparisons: Sequence[Comparison], published: Results) -> list[Comparison]:
@@ -227,7 +249,9 @@ def _comparison_chart(title: str, comparisons: Sequence[Comparison], published: 
     for one in _ranked(comparisons, published):
         result = published[one.benchmark]
         advantage = one.advantage(published)
-        color = BLUE if advantage >= 1 else ORANGE
-        bars.append(Bar(f"{one.label}, against {one.peer}", advantage, _verdict(advantage), color, result.release))
+        color = BLUE if advantage > 1 else ORANGE
+        if advantage == 1:
+            color = GRAY
+        bars.append(Bar(f"{one.label}, against {one.peer}", advantage, one.text(published), color, result.release))
     ticks = {1 / 40: "", 0.1: "10× worse", 1.0: "equal", 10.0: "10× better", 40.0: ""}
     return chart(f"{title}: Lictor against its peers (right is better)", ticks, bars)

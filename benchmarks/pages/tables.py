@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from benchmarks.support.results import Result
+from benchmarks.support.turns import Ratio, ratio_columns
 
 NOT_MEASURED = "–"
 
@@ -43,19 +44,26 @@ class Table(NamedTuple):
     rows: Sequence[Row]
 
 
-def rounded(value: float, *, is_ratio: bool = False) -> float:
+def rounded(value: float) -> float:
     """Return a value as it is shown: with up to two decimals, and fewer if it is large."""
-    if is_ratio or abs(value) < 10:
+    if abs(value) < 10:
         return round(value, 2)
     return round(value, 1 if abs(value) < 100 else 0)
 
 
-def number(value: float, *, is_ratio: bool = False) -> str:
+def number(value: float) -> str:
     """Format a value."""
     if math.isinf(value):
         return "timeout"
-    text = f"{rounded(value, is_ratio=is_ratio):,.2f}"
-    return text if is_ratio else text.rstrip("0").removesuffix(".")
+    return f"{rounded(value):,.2f}".rstrip("0").removesuffix(".")
+
+
+def ratio_in(values: Mapping[str, float], column: str) -> Ratio:
+    """Return a row's ratio. Raises MissingFigure, also if it has no interval."""
+    try:
+        return Ratio(*(values[key] for key in ratio_columns(column)))
+    except KeyError as error:
+        raise MissingFigure(f"its result has no figure for {error}") from None
 
 
 def markdown(table: Table, result: Result) -> str:
@@ -78,18 +86,22 @@ def markdown(table: Table, result: Result) -> str:
 def _cell(row: Row, column: Column, values: Mapping[str, float]) -> str:
     if column.key not in values:
         return NOT_MEASURED
-    text = number(values[column.key], is_ratio=column.is_ratio)
+    if column.is_ratio:
+        ratio = ratio_in(values, column.key)
+        is_behind = ratio.is_clear and (ratio.value < 1) == column.higher_is_better
+        return f"**{ratio.value:.2f}** {ratio.interval}" if is_behind else str(ratio)
+    text = number(values[column.key])
     if _is_behind(row, column, values):
         text = f"**{text}**"
     if f"{column.key}, lowest" in values:
-        ends = (number(values[f"{column.key}, {end}"], is_ratio=column.is_ratio) for end in ("lowest", "highest"))
+        ends = (number(values[f"{column.key}, {end}"]) for end in ("lowest", "highest"))
         text += f" ({' to '.join(ends)})"
     return text
 
 
 def _is_behind(row: Row, column: Column, values: Mapping[str, float]) -> bool:
-    ours = rounded(values[column.key], is_ratio=column.is_ratio)
-    peers = [1.0] if column.is_ratio else [rounded(values[key]) for key in column.against if key in values]
+    ours = rounded(values[column.key])
+    peers = [rounded(values[key]) for key in column.against if key in values]
     if row.higher_is_better or column.higher_is_better:
         return any(ours < theirs for theirs in peers)
     return any(ours > theirs for theirs in peers)

@@ -1,6 +1,6 @@
 """Compare egress through a sidecar and a terminating gateway with a pair of Envoys.
 
-    python -m benchmarks.proxy.egress [--seconds 3] [--rounds 3] [--only envoy-http,lictor-http,envoy,lictor]
+    python -m benchmarks.proxy.egress [--limit 40] [--only envoy-http,lictor-http,envoy,lictor]
 
 Both send plaintext calls over mTLS to the gateway, which checks an intention and originates TLS to an external nginx.
 With ``-http`` it authorizes each request by method and path. The CPU time is that of both proxies. Needs what
@@ -14,7 +14,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -23,19 +22,18 @@ import msgspec
 
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_lictor as sidecars
+from benchmarks.proxy import loads
 from benchmarks.proxy.data_plane import (
     HTTP,
     TCP,
     Target,
-    caption,
     free_port,
-    measure,
     peers,
     running,
     wait_for,
     wait_for_response,
 )
-from benchmarks.support import data_plane_report, results, traffic
+from benchmarks.support import results, traffic, turns
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
@@ -142,26 +140,18 @@ MAKERS: dict[str, Callable[..., Target]] = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=3)
-    parser.add_argument("--rounds", type=int, default=3)
+    turns.add_option(parser)
     parser.add_argument("--only", default=",".join(MAKERS))
     results.add_option(parser)
     options = parser.parse_args()
-    options.apart = False
-    rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     with (
         tempfile.TemporaryDirectory() as name,
         running(Path(name), options.only.split(","), makers=MAKERS) as targets,
     ):
         for target in targets:
             wait_for_response(f"http://127.0.0.1:{target.port}/")
-        for _ in range(options.rounds):
-            for target in targets:
-                for what, value in measure(target, options.seconds, {"requests", "connections"}).items():
-                    rounds[target.name][what].append(value)
-    print(data_plane_report.table(rounds), end="")
-    print(caption(options))
-    results.save(options.result, results.medians(rounds), **peers(list(rounds)))
+        figures = loads.compare(targets, loads.CALLS, loads.BESIDE_ENVOY, options.limit)
+    results.save(options.result, figures, **peers(options.only.split(",")))
 
 
 if __name__ == "__main__":

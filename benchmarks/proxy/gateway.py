@@ -1,6 +1,6 @@
 """Compare ingress gateways: TLS termination for clients, mTLS to the service, in one run on one machine.
 
-    python -m benchmarks.proxy.gateway [--seconds 3] [--rounds 3] [--only nginx,haproxy,envoy,traefik,lictor]
+    python -m benchmarks.proxy.gateway [--limit 40] [--only nginx,haproxy,envoy,traefik,lictor]
 
 Each gateway has one process or thread, serves the same certificate and issues session tickets. The service speaks
 HTTP/1.1 behind a proxy that requires a client certificate: a sidecar for Lictor, an Envoy for Envoy, a HAProxy for
@@ -16,9 +16,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -26,19 +24,16 @@ import msgspec
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_haproxy as haproxies
 from benchmarks.proxy import data_plane_lictor as sidecars
-from benchmarks.proxy.data_plane import HTTP, Target, caption, free_port, running, wait_for_response
-from benchmarks.support import data_plane_report, traffic, traffic_http2
+from benchmarks.proxy import loads
+from benchmarks.proxy.data_plane import HTTP, Target, free_port, running, wait_for_response
+from benchmarks.support import turns
 from raftstate.model.proxy.sidecar import Endpoint, ListenerCertificate
 from raftstate.model.rows.intention import Intention
 from tests.support.gateways.ingress import certificate_for, https, listener_upstream, to_all
 from tests.support.trust.certs import TestCA
 
 CERTIFICATE: ListenerCertificate = certificate_for("127.0.0.1")
-LOADS: dict[str, Callable[[str, float], traffic.Result]] = {
-    "connections/s": partial(traffic.wrk, close=True),
-    "HTTP/1.1 requests/s": traffic.wrk,
-    "HTTP/2 requests/s": traffic_http2.load,
-}
+LOADS = {kind: loads.Load(kind, tls=True) for kind in ("connections", "requests", "http2")}
 
 
 def lictor(directory: Path, ca: TestCA, app_port: int) -> Target:
@@ -184,35 +179,19 @@ MAKERS: dict[str, Callable[[Path, TestCA, int], Target]] = {
 }
 
 
-def load(target: Target, what: str, seconds: float) -> tuple[float, float]:
-    """Return requests per second, and the gateway's CPU time per request in µs."""
-    before = target.cpu_s()
-    done = LOADS[what](f"https://127.0.0.1:{target.port}/", seconds)
-    return done.rate, (target.cpu_s() - before) / done.requests * 1e6
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=3)
-    parser.add_argument("--rounds", type=int, default=3)
+    turns.add_option(parser)
     parser.add_argument("--only", default=",".join(MAKERS))
     options = parser.parse_args()
-    rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    options.apart = False
     with (
         tempfile.TemporaryDirectory() as name,
         running(Path(name), options.only.split(","), makers=MAKERS) as targets,
     ):
         for target in targets:
             wait_for_response(f"https://127.0.0.1:{target.port}/")
-        for _ in range(options.rounds):
-            for target in targets:
-                for what in LOADS:
-                    rate, cost_us = load(target, what, options.seconds)
-                    rounds[target.name][what].append(rate)
-                    rounds[target.name][f"CPU µs, {what.removesuffix('s/s')}"].append(cost_us)
-    print(data_plane_report.table(rounds), end="")
-    print(caption(options))
+        pairs = [("gateway-lictor", target.name) for target in targets if target.name != "gateway-lictor"]
+        loads.compare(targets, LOADS, pairs, options.limit)
 
 
 if __name__ == "__main__":

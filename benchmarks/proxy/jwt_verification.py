@@ -1,47 +1,40 @@
 """The cost of JWT verification: CPU time of a sidecar that verifies tokens, and of one that does not.
 
-    python -m benchmarks.proxy.jwt_verification [--seconds 3] [--rounds 5] [--tokens 1000] [--callers 1] [--http2]
+    python -m benchmarks.proxy.jwt_verification [--limit 40] [--tokens 1000] [--callers 1]
 
 Both sidecars get the same requests, from ``--callers`` sidecars each. The requests cycle through ``--tokens`` tokens
-(RS256, 900 bytes); over HTTP/2 they all have the same one. One claim is forwarded to the app. The figures are medians
-of interleaved rounds. Needs nginx, and wrk or h2load.
+(RS256, 900 bytes). One claim is forwarded to the app. Needs nginx.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
-import re
-import statistics
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from benchmarks.proxy import data_plane_lictor as sidecars
-from benchmarks.proxy.data_plane import HTTP, HTTP2, Target, caption, running, wait_for
-from benchmarks.support import results
+from benchmarks.proxy import loads
+from benchmarks.proxy.data_plane import HTTP, Target, running
+from benchmarks.support import results, traffic, turns
+from benchmarks.support.http_clients import Clients
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention, with_jwt
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, SidecarJwtProvider
 from tests.support.ports import free_ports
+from tests.support.promises import wait_until
 from tests.support.trust.certs import TestCA
 from tests.support.trust.provider import Signer
 
 ISSUER = "https://login.example.com"
-LOAD = """
-local requests, next = {}, 0
-init = function()
-  for token in io.lines("%s") do
-    requests[#requests + 1] = wrk.format("GET", "/api/" .. #requests, {Authorization = "Bearer " .. token})
-  end
-end
-request = function() next = next %% #requests + 1 return requests[next] end
-"""
+REQUEST = "GET /api/{} HTTP/1.1\r\nHost: backend\r\nAuthorization: Bearer {}\r\n\r\n"
 
 
 class Called(Target):
@@ -55,7 +48,7 @@ class Called(Target):
 def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: str, callers: int) -> Called:
     """Run an inbound sidecar and the given number of callers."""
     public, *ports = free_ports(1 + callers)
-    protocol = HTTP2 if name.endswith(HTTP2) else HTTP
+    protocol = HTTP
     intention = Intention(source_name="web", destination_name="backend", action="allow")
     provider = SidecarJwtProvider(
         "login",
@@ -83,63 +76,35 @@ def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: 
     return Called(name, ports, protocol, processes)
 
 
-def load(target: Called, script: Path, token: str, seconds: int) -> tuple[float, float]:
-    """Return requests per second, and the CPU time per request in µs."""
-    before = target.cpu_s()
-    command = ["wrk", "-t1", "-c32", f"-d{seconds}s", "-s", str(script)]
-    if target.protocol == HTTP2:
-        command = ["h2load", "-t1", "-c4", "-m32", f"-D{seconds}", "-H", f"authorization: Bearer {token}"]
-    loads = [
-        subprocess.Popen([*command, f"http://127.0.0.1:{port}/"], stdout=subprocess.PIPE, text=True)
-        for port in target.ports
-    ]
-    count = 0
-    for output in [one.communicate()[0] for one in loads]:
-        done = re.search(r"(\d+) requests in|status codes: (\d+) 2xx, 0 3xx, 0 4xx", output)
-        if done is None or "Non-2xx" in output:
-            raise SystemExit(f"{target.name}: {output}")
-        count += int(done[1] or done[2])
-    if not count:
-        raise SystemExit(f"{target.name}: no request was answered: the machine is too busy")
-    return count / seconds, (target.cpu_s() - before) / count * 1e6
+def side(stack: ExitStack, target: Called, requests: list[bytes]) -> turns.Side:
+    """Return the clients of all callers, once those can reach the service."""
+    callers = []
+    for port in target.ports:
+        clients = Clients(("127.0.0.1", port), itertools.cycle(requests), traffic.CONNECTIONS)
+        callers.append(stack.enter_context(closing(clients)))
+        wait_until(clients.send_and_close, ignoring=(OSError,))
+    return turns.Meter(target.pids(), lambda: sum(len(clients.send(loads.TURN_REQUESTS)) for clients in callers))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=5)
+    turns.add_option(parser)
     parser.add_argument("--tokens", type=int, default=1000)
     parser.add_argument("--callers", type=int, default=1)
-    parser.add_argument("--http2", action="store_true")
     results.add_option(parser)
     options = parser.parse_args()
-    options.apart = False
     signer = Signer()
-    names = [f"{name}-http2" if options.http2 else name for name in ("unchecked", "checked")]
+    names = ["checked", "unchecked"]
     makers = {name: partial(called, signer=signer, name=name, callers=options.callers) for name in names}
-    found = defaultdict(list)
-    with tempfile.TemporaryDirectory() as name, running(Path(name), names, makers=makers) as targets:
-        tokens, script = Path(name) / "tokens", Path(name) / "load.lua"
-        roles = [f"role-{number}" for number in range(20)]
-        made = [signer.token(iss=ISSUER, aud="shop", sub=f"user-{n}", roles=roles) for n in range(options.tokens)]
-        tokens.write_text("\n".join(made))
-        script.write_text(LOAD % tokens)
-        sides = [target for target in targets if isinstance(target, Called)]
-        for target in sides:
-            for port in target.ports:
-                wait_for(port)
-            load(target, script, made[0], 1)
-        for _ in range(options.rounds):
-            for target in sides:
-                found[target.name].append(load(target, script, made[0], options.seconds))
-    costs = []
-    for name, rounds in found.items():
-        rate, cost_us = (statistics.median(each) for each in zip(*rounds, strict=True))
-        costs.append(cost_us)
-        print(f"{name:15}  {rate:8,.0f} requests/s  {cost_us:6.1f} µs of CPU each")
-    print(f"a checked request takes {costs[1] / costs[0]:.2f} times the CPU")
-    print(caption(options))
-    results.save(options.result, results.of_lictor({"added CPU %": 100 * (costs[1] / costs[0] - 1)}))
+    roles = [f"role-{number}" for number in range(20)]
+    tokens = [signer.token(iss=ISSUER, aud="shop", sub=f"user-{n}", roles=roles) for n in range(options.tokens)]
+    requests = [REQUEST.format(number, token).encode() for number, token in enumerate(tokens)]
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        targets = stack.enter_context(running(directory, names, makers=makers))
+        sides = {target.name: side(stack, target, requests) for target in targets if isinstance(target, Called)}
+        row = turns.compare("requests", sides, [("checked", "unchecked")], options.limit)
+    results.save(options.result, {"requests": row})
 
 
 if __name__ == "__main__":

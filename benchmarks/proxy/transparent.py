@@ -1,13 +1,12 @@
 """Compare the transparent proxy with a declared upstream.
 
-    python -m benchmarks.proxy.transparent [--seconds 0.04] [--rounds 240] [--pairs 3] [--control] [--first-call]
+    python -m benchmarks.proxy.transparent [--limit 40] [--pairs 3] [--control] [--first-call]
 
 wrk calls nginx through two sidecars: once on the host's network through a declared upstream, and once by name, with
 both apps under ``lictor connect -transparent``. The CPU time is that of both sidecars and their namespace keepers.
 
-Each round measures both paths, in alternating order. The result is the median of the rounds' ratios, with its 95%
-confidence interval. Rounds are short, because the machine's speed drifts. They rotate through several pairs of
-sidecars, because a process's speed depends on its memory layout. ``--control`` uses declared upstreams on both sides.
+The turns rotate through several pairs of sidecars, because a process's speed depends on its memory layout.
+``--control`` uses declared upstreams on both sides.
 
 First calls are timed by curl, from before the DNS query to the end of the response. A new sidecar's first call is
 also the first that the server's sidecar receives. The further service is new too, and no other client calls it.
@@ -19,7 +18,7 @@ Needs root for the test host, which is a network namespace; and curl, nginx and 
 from __future__ import annotations
 
 import argparse
-import math
+import itertools
 import re
 import shlex
 import signal
@@ -31,7 +30,7 @@ from operator import attrgetter
 
 import psutil
 
-from benchmarks.support import results
+from benchmarks.support import results, turns
 from benchmarks.support.cpu_time import cpu_s
 from cli.compiled import is_compiled
 from tests.hosts.cluster import host_cluster, wait_until
@@ -40,6 +39,7 @@ from tests.hosts.users import NOBODY, SHELL, Sidecar, User
 CONNECTIONS = 32
 WARM_UP_REQUESTS = 1000
 ROUND_REQUESTS_MIN = 4 * CONNECTIONS
+TURN_S = 0.04
 SETTLE_S = 0.01
 """Time for the requests in flight to finish after wrk is paused."""
 PORT = 8080
@@ -91,15 +91,15 @@ class Load:
         """wrk sends each request with one write(2); :meth:`stop` verifies that."""
         return int(self._wrk.io_counters().write_count)
 
-    def cpu_us(self, seconds: float) -> float:
-        """Run for a while, and return the CPU time of Lictor's processes for each request."""
+    def turn(self) -> turns.Turn:
+        """Run for a while, and return the CPU time of Lictor's processes."""
         used, requests = cpu_s(self._pids), self._requests()
         self._wrk.resume()
-        time.sleep(seconds)
+        time.sleep(TURN_S)
         wait_until(lambda: self._requests() > requests + ROUND_REQUESTS_MIN)
         self._wrk.suspend()
         time.sleep(SETTLE_S)
-        return (cpu_s(self._pids) - used) / (self._requests() - requests) * 1e6
+        return turns.Turn(self._requests() - requests, {turns.CPU: (cpu_s(self._pids) - used) * 1e6})
 
     def stop(self) -> None:
         """End wrk. Exits if a request has failed, or if wrk has completed fewer than were counted."""
@@ -166,30 +166,25 @@ def first_calls(paths: dict[str, list[Pair]]) -> results.Figures:
     return figures
 
 
-def compare(paths: dict[str, list[Pair]], unit: str, seconds: float, rounds: int) -> dict[str, float]:
-    """Return the median CPU time of both paths. Also prints the median ratio with its confidence interval."""
-    first, second = ([Load(pair, LOADS[unit]) for pair in pairs] for pairs in paths.values())
-    before: list[float] = []
-    after: list[float] = []
-    for number in range(rounds):
-        turns = [(first[number % len(first)], before), (second[number // 2 % len(second)], after)]
-        for load, costs in reversed(turns) if number % 2 else turns:
-            costs.append(load.cpu_us(seconds))
-    for load in (*first, *second):
+def _rotating(clients: list[Load]) -> turns.Side:
+    cycle = itertools.cycle(clients)
+    return lambda: next(cycle).turn()
+
+
+def compare(paths: dict[str, list[Pair]], unit: str, limit_s: float) -> dict[str, float]:
+    """Measure and print the CPU time of both paths."""
+    clients = {path: [Load(pair, LOADS[unit]) for pair in pairs] for path, pairs in paths.items()}
+    declared, other = paths
+    row = turns.compare(unit, {path: _rotating(clients[path]) for path in paths}, [(other, declared)], limit_s)
+    for load in itertools.chain(*clients.values()):
         load.stop()
-    ratios = sorted(ours / theirs for ours, theirs in zip(after, before, strict=True))
-    rank = max(0, math.floor(rounds / 2 - 0.98 * math.sqrt(rounds)) - 1)  # the sign test's interval for a median
-    medians = statistics.median(before), statistics.median(after)
-    ratio = f"{statistics.median(ratios):>8.3f}  ({ratios[rank]:.3f} to {ratios[-1 - rank]:.3f})"
-    print(f"{unit:<16}{medians[0]:>9.1f} µs{medians[1]:>11.1f} µs{ratio}", flush=True)
-    return dict(zip(paths, medians, strict=True))
+    return row
 
 
 def main() -> None:
     """Run the benchmark and print its results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=0.04)
-    parser.add_argument("--rounds", type=int, default=240)
+    turns.add_option(parser)
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--control", action="store_true")
     parser.add_argument("--first-call", action="store_true")
@@ -210,9 +205,8 @@ def main() -> None:
         print(f"{'Compiled' if is_compiled() else 'Plain Python'} proxy, TCP, {CONNECTIONS} connections")
         figures = first_calls(paths)
         if not options.first_call:
-            print(f"{'CPU for each':<16}{'declared':>12}{second:>14}{'ratio':>8}")
             for unit in LOADS:
-                figures[f"CPU µs per {unit}"] = compare(paths, unit, options.seconds, options.rounds)
+                figures[unit] = compare(paths, unit, options.limit)
     results.save(options.result, figures)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import re
 import statistics
 import subprocess
@@ -15,24 +16,22 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from grpc import RpcError
-
 from benchmarks.control_plane import dns, http_api
 from benchmarks.proxy import data_plane, grpc_pair
-from benchmarks.release_groups import Figures, Load, Releases
-from benchmarks.support import traffic
+from benchmarks.proxy.loads import CALLS, PLAIN
+from benchmarks.release_groups import Figures, Load, Releases, timed
+from benchmarks.support import traffic, turns
 from benchmarks.support.checkouts import Release, benchmark_module
 from benchmarks.support.cpu_time import cpu_s
-from benchmarks.support.http_load import put_request, run_load
+from benchmarks.support.http_clients import Clients
+from benchmarks.support.http_load import put_request
 from benchmarks.support.instructions import Callgrind
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_offset
-from tests.support.apps.grpc_echo import GrpcEcho
 from tests.support.trust.certs import TestCA
 
 COUNTED_CALLS = 500
-GRPC_TIMEOUT_S = 600
-"""Enough for a call under Valgrind on a busy machine."""
+TURN_REQUESTS = 10
 
 
 @contextlib.contextmanager
@@ -66,13 +65,12 @@ def calls(releases: Releases) -> Iterator[Sequence[Load]]:
         ("http", "requests"),
         ("http2", "requests"),
     ]
-    with _pairs(releases, *{protocol for protocol, _ in loads}) as targets:
+    with _pairs(releases, *{protocol for protocol, _ in loads}) as targets, contextlib.ExitStack() as stack:
 
-        def measure(protocol: str, load: str, release: Release) -> Figures:
-            found = data_plane.measure(targets[release, protocol], 1.0, {load})
-            return {f"{protocol}: {what}": value for what, value in found.items()}
+        def side(protocol: str, kind: str, release: Release) -> turns.Side:
+            return PLAIN[kind].side(stack, targets[release, protocol])
 
-        yield [partial(measure, *load) for load in loads]
+        yield [timed(" ".join(load), partial(side, *load)) for load in loads]
 
 
 @contextlib.contextmanager
@@ -82,7 +80,9 @@ def idle(releases: Releases) -> Iterator[Sequence[Load]]:
 
         def measure(release: Release) -> Figures:
             target = targets[release, "tcp"]
-            data_plane.measure(target, 1.0, {"requests", "connections"})
+            with contextlib.ExitStack() as stack:
+                for load in CALLS.values():
+                    load.side(stack, target)()
             return {"KiB for an idle connection": max(data_plane.idle_cost(target, 1000))}
 
         yield [measure]
@@ -93,22 +93,13 @@ def _grpc_pairs(
     releases: Releases, **settings: Any
 ) -> Iterator[tuple[dict[Release, data_plane.Target], Callable[[Release, int, int], int]]]:
     """Run a gRPC pair of each release. Also yields a function that makes a number of calls, with a concurrency."""
-    with contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack, grpc_pair.Echo() as app:
         directory, ca = Path(stack.enter_context(tempfile.TemporaryDirectory())), TestCA()
-        runner = stack.enter_context(asyncio.Runner())
         targets: dict[Release, data_plane.Target] = {}
 
-        async def start() -> GrpcEcho:
-            return await GrpcEcho().__aenter__()
-
         def call(release: Release, count: int, concurrency: int) -> int:
-            try:
-                runner.run(grpc_pair.load(targets[release].port, count, concurrency, GRPC_TIMEOUT_S))
-            except RpcError as error:
-                raise ConnectionError(f"a gRPC call failed: {error}") from None
-            return count
+            return app.call(targets[release].port, count, concurrency)
 
-        app = runner.run(start())
         settings |= {"protocol": "grpc", "method": "POST"}
         for number, release in enumerate(releases):
             targets[release] = data_plane.lictor(
@@ -118,22 +109,17 @@ def _grpc_pairs(
                 stack.callback(process.wait)
                 stack.callback(process.terminate)
         yield targets, call
-        runner.run(app.__aexit__(None, None, None))
 
 
 @contextlib.contextmanager
 def grpc(releases: Releases) -> Iterator[Sequence[Load]]:
     """Unary gRPC calls through pairs of sidecars."""
     with _grpc_pairs(releases) as (targets, call):
-        for release in releases:
-            call(release, 160, 16)
 
-        def measure(release: Release) -> Figures:
-            before = targets[release].cpu_s()
-            count = call(release, 1504, 16)
-            return {"CPU-µs for a gRPC call": (targets[release].cpu_s() - before) / count * 1e6}
+        def side(release: Release) -> turns.Side:
+            return turns.Meter(targets[release].pids(), partial(call, release, grpc_pair.TURN_CALLS, 16))
 
-        yield [measure]
+        yield [timed("gRPC call", side)]
 
 
 @contextlib.contextmanager
@@ -188,18 +174,12 @@ class Agents:
         self.written += 1
         return http_api.registration(self.written)
 
-    def load(
-        self, what: str, name: str, make: Callable[[int], bytes], count: int, connections: int, counted: Sequence[int]
-    ) -> Figures:
-        """Send an agent a number of requests; return their rate and the CPU time per request of the counted
-        processes.
-        """
-        before = cpu_s(counted)
-        address = self.cluster.address(name)
-        result = asyncio.run(run_load([address], make, connections=connections, seconds=60, requests=count))
-        assert not result.errors, result.errors[0]
-        spent = cpu_s(counted) - before
-        return {f"{what}: answers/s": result.rate, f"{what}: CPU-µs": spent / len(result.latencies_s) * 1e6}
+    def side(self, stack: contextlib.ExitStack, name: str, make: Callable[[int], bytes], count: int) -> turns.Side:
+        """Return so many clients of a node. The CPU time is that of the client agent, or else of all servers."""
+        clients = Clients(self.cluster.address(name), map(make, itertools.count()), count)
+        stack.callback(clients.close)
+        pids = [self.agent.pid] if name == "client-1" else self.servers
+        return turns.Meter(pids, partial(clients.send, TURN_REQUESTS))
 
 
 @contextlib.contextmanager
@@ -215,21 +195,20 @@ def agents(releases: Releases) -> Iterator[Sequence[Load]]:
         questions = folder / "questions"
         questions.write_text(dns.questions(50, 10))
 
-        def read(path: str, release: Release) -> Figures:
-            one, make = running[release], partial(_same, http_api.get_request(path))
-            return one.load(f"GET {path}", "client-1", make, 2000, 32, [one.agent.pid])
+        def read(path: str, release: Release) -> turns.Side:
+            return running[release].side(stack, "client-1", partial(_same, http_api.get_request(path)), 32)
 
-        def write(clients: int, count: int, release: Release) -> Figures:
+        def write(clients: int, release: Release) -> turns.Side:
             one = running[release]
-            return one.load(f"durable write, {clients} at once", one.leader, one.put, count, clients, one.servers)
+            return one.side(stack, one.leader, one.put, clients)
 
-        def forward(release: Release) -> Figures:
+        def forward(release: Release) -> turns.Side:
             one = running[release]
-            return one.load("durable write through a follower", one.follower, one.put, 100, 1, one.servers)
+            return one.side(stack, one.follower, one.put, 1)
 
-        def register(release: Release) -> Figures:
+        def register(release: Release) -> turns.Side:
             one = running[release]
-            return one.load("registration, 64 at once", one.leader, one.register, 1000, 64, one.servers)
+            return one.side(stack, one.leader, one.register, 64)
 
         def ask(release: Release) -> Figures:
             one = running[release]
@@ -241,8 +220,13 @@ def agents(releases: Releases) -> Iterator[Sequence[Load]]:
                 "MiB of an agent": one.agent.memory_info().rss / 2**20,
             }
 
-        writes = [partial(write, *load) for load in ((1, 100), (16, 500), (64, 1000))]
-        yield [*(partial(read, path) for path in http_api.READS), *writes, forward, register, ask]
+        yield [
+            *(timed(f"GET {path}", partial(read, path)) for path in http_api.READS),
+            *(timed(f"durable write, {clients} at once", partial(write, clients)) for clients in (1, 16, 64)),
+            timed("durable write through a follower", forward),
+            timed("registration, 64 at once", register),
+            ask,
+        ]
 
 
 @contextlib.contextmanager
@@ -259,7 +243,7 @@ def idle_cluster(releases: Releases) -> Iterator[Sequence[Load]]:
             processes = {name: running[release].process(name) for name in running[release].nodes}
             pids = [process.pid for process in processes.values()]
             before, started_at = cpu_s(pids), time.monotonic()
-            time.sleep(3)
+            time.sleep(1)
             figures = {
                 "idle cluster: CPU-ms per second": (cpu_s(pids) - before) / (time.monotonic() - started_at) * 1e3
             }

@@ -9,16 +9,14 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.control_plane import everyday, failover, failure_detection
-from benchmarks.control_plane.overload_site import Site
 from benchmarks.networks import conditions
 from benchmarks.proxy import bad_instances
-from benchmarks.release_groups import Figures, Load, Releases
-from benchmarks.support import running
+from benchmarks.release_groups import Figures, Load, Releases, timed
+from benchmarks.support import running, turns
 from benchmarks.support.checkouts import Release
 from cli.local.cluster.supervisor import Supervisor
 
 CLIENTS = 16
-LOAD_S = 0.5
 
 
 def _directory(stack: ExitStack) -> Path:
@@ -92,16 +90,15 @@ def requests(releases: Releases) -> Iterator[Sequence[Load]]:
     with ExitStack() as stack:
         applications = {}
         for release in releases:
-            directory = _directory(stack)
-            program = release.program(directory)
-            site = stack.enter_context(Site(directory, agents=1))
-            site.start(program, program)
-            applications[release] = everyday.Application(site)
-            site.attach_agent(program, to_leader=False, calls_leader=True)
+            program = release.program(_directory(stack))
+            applications[release] = everyday.start(stack, release.name, program)
+            applications[release].site.attach_agent(program, to_leader=False, calls_leader=True)
 
-        def measure(kind: str, clients: int, release: Release) -> Figures:
-            cost = applications[release].measure(kind, clients, LOAD_S)
-            row = f"{kind}, {clients} at once"
-            return {f"{row}: requests/s": cost.per_s, f"{row}: CPU µs": cost.cpu_us}
+        def side(kind: str, clients: int, release: Release) -> turns.Side:
+            return applications[release].side(stack, kind, clients)
 
-        yield [partial(measure, kind, clients) for clients in (CLIENTS, 1) for kind in everyday.REQUESTS]
+        yield [
+            timed(f"{kind}, {clients} at once", partial(side, kind, clients))
+            for clients in (CLIENTS, 1)
+            for kind in everyday.REQUESTS
+        ]

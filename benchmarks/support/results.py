@@ -25,6 +25,7 @@ import msgspec
 from cli.compiled import PACKAGES, ROOT, is_compiled
 from node.version import LICTOR_VERSION
 
+IDLE_CORES_MAX = 0.2
 Figures = dict[str, dict[str, float]]
 """A table of values, by row and column. The name of one or the other includes the unit."""
 
@@ -42,6 +43,12 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The versions of the other products."""
     commands: list[str]
     figures: Figures
+    other_load: float | None = None
+    """How many cores other programs used just before or after the run, whichever is more. None if unknown."""
+
+    @property
+    def was_busy(self) -> bool:
+        return (self.other_load or 0) > IDLE_CORES_MAX
 
 
 def add_option(parser: argparse.ArgumentParser) -> None:

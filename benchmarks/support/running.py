@@ -8,6 +8,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+import psutil
+
 from benchmarks.support import results
 from cli.compiled import ROOT
 
@@ -24,6 +26,11 @@ def run(words: Sequence[str], path: Path, *, python: str = sys.executable, quiet
     if not path.exists():
         raise RuntimeError(f"benchmarks.{module} exited with {done.returncode}, and wrote no result")
     return results.read(path)
+
+
+def busy_cores() -> float:
+    """Return how many cores are in use during the next second."""
+    return round(sum(psutil.cpu_percent(1, percpu=True)) / 100, 1)
 
 
 def require(needs: str) -> None:

@@ -1,4 +1,4 @@
-"""The HTTP traffic of the data plane's benchmarks, and the clients that send it.
+"""The HTTP traffic of the data plane's benchmarks.
 
 No two requests of a mix are alike: each has its own path, cookie, request id and ``traceparent``. Responses have a
 body of 1 KB and a header that varies.
@@ -14,18 +14,9 @@ import functools
 import http.client
 import json
 import random
-import re
 import socket
-import ssl
-import subprocess
-import sys
-import tempfile
-import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 MIXES = ("typical", "heavy")
 REQUESTS = 8192
@@ -55,17 +46,6 @@ _MORE_HEADERS = (
     ("Sec-Fetch-Mode", "cors"),
     ("Sec-Fetch-Site", "same-origin"),
 )
-_WRK_SCRIPT = """
-local requests, sent = {}, 0
-function init(arguments)
-    local file = io.open(arguments[1], "rb")
-    for size in file:lines() do requests[#requests + 1] = file:read(tonumber(size)) end
-end
-function request()
-    sent = sent + 1
-    return requests[sent % #requests + 1]
-end
-"""
 
 
 class Request(NamedTuple):
@@ -89,15 +69,6 @@ class Request(NamedTuple):
             headers["Content-Length"] = str(len(body))
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         return f"{self.method} {self.path} HTTP/1.1\r\n{lines}\r\n".encode() + body
-
-
-class Result(NamedTuple):
-    """What a client achieved."""
-
-    rate: float
-    """Requests per second."""
-    requests: int
-    p50_us: float = 0.0
 
 
 @functools.cache
@@ -131,35 +102,6 @@ def _heavy(chance: random.Random) -> Request:
     return Request("POST", request.path, headers, body, chance.random() < 0.25)
 
 
-@functools.cache
-def _wrk_files(mix: str, *, close: bool) -> tempfile.TemporaryDirectory[str]:
-    """Write wrk's script and its requests, each after a line with its size."""
-    directory = tempfile.TemporaryDirectory()
-    wires = [request.http1(close=close) for request in requests(mix)]
-    Path(directory.name, "script.lua").write_text(_WRK_SCRIPT)
-    Path(directory.name, "requests").write_bytes(b"".join(b"%d\n%b" % (len(wire), wire) for wire in wires))
-    return directory
-
-
-def wrk(
-    url: str, seconds: float, mix: str = "typical", *, close: bool = False, connections: int = CONNECTIONS
-) -> Result:
-    """Send a mix over HTTP/1.1. Exits unless all requests get a 2xx.
-
-    With ``close`` each request has a new connection, which resumes the TLS session of an earlier one.
-    """
-    files = _wrk_files(mix, close=close).name
-    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", "--timeout", "10s"]
-    command += ["-s", f"{files}/script.lua", url, "--", f"{files}/requests"]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    found = re.search(r"50%\s+([\d.]+)(us|ms|s)\b.*?(\d+) requests in.*Requests/sec:\s+([\d.]+)", output, re.DOTALL)
-    if found is None or not int(found[3]) or "Non-2xx" in output:
-        raise SystemExit(f"wrk failed at {url}:\n{output}")
-    if errors := re.search(r"Socket errors:.*", output):
-        print("   ", errors[0], file=sys.stderr)
-    return Result(float(found[4]), int(found[3]), float(found[1]) * {"us": 1, "ms": 1e3, "s": 1e6}[found[2]])
-
-
 def one_at_a_time(port: int, count: int, *, close: bool = False) -> int:
     """Send so many typical requests, without a timeout, and return their number. Raises OSError if one fails."""
     wires = [request.http1(close=close) for request in requests("typical")[:count]]
@@ -173,27 +115,3 @@ def one_at_a_time(port: int, count: int, *, close: bool = False) -> int:
                 if response.status != 200:
                     raise ConnectionError(f"port {port} responded with {response.status}: {body[:200]!r}")
     return len(wires)
-
-
-def handshakes(url: str, seconds: float, mix: str = "typical") -> Result:
-    """Send each request on a new connection with a full TLS handshake, from a few threads."""
-    threads, port, wires = 4, urlsplit(url).port, requests(mix)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    began = time.monotonic()
-
-    def send(first: int) -> int:
-        count = 0
-        while time.monotonic() < began + seconds:
-            with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 30)) as connection:
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                connection.sendall(wires[(first + count * threads) % len(wires)].http1(close=True))
-                response = b"".join(iter(functools.partial(connection.recv, 65536), b""))
-            if not response.startswith(b"HTTP/1.1 200 "):
-                raise SystemExit(f"{url} responded with {response[:200]!r}")
-            count += 1
-        return count
-
-    with ThreadPoolExecutor(threads) as pool:
-        total = sum(pool.map(send, range(threads)))
-    return Result(total / (time.monotonic() - began), total)

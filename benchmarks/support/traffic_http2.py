@@ -11,15 +11,16 @@ import selectors
 import socket
 import ssl
 import struct
-import time
 from urllib.parse import urlsplit
 
 import hpack
 
-from benchmarks.support.traffic import Result, requests
+from benchmarks.support.traffic import requests
 
 CONNECTIONS, STREAMS = 4, 32
 """Connections, and concurrent streams on each."""
+TURN_REQUESTS = 5 * STREAMS
+"""For each connection."""
 
 _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM = _ACK = 1
@@ -68,9 +69,9 @@ class _Connection:
         more_window = _frame(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW - _DEFAULT_WINDOW))
         self._output = [_PREFACE, _frame(_SETTINGS, 0, 0, struct.pack(">HI", 2, 0)), more_window]
 
-    def send(self, *, more: bool) -> None:
-        """Send pending frames and, with ``more``, new requests."""
-        while more and self.sent - self.completed < STREAMS:
+    def send(self, total: int) -> None:
+        """Send pending frames, and new requests until ``total`` have been sent."""
+        while self.sent < total and self.sent - self.completed < STREAMS:
             block, body = self._requests[self.sent % len(self._requests)]
             if len(body) > self._window:
                 break
@@ -112,21 +113,27 @@ class _Connection:
             raise SystemExit(f"the server sent an HTTP/2 frame of type {kind}: {payload!r}")
 
 
-def load(url: str, seconds: float, mix: str = "typical") -> Result:
-    """Send a mix for ``seconds`` and wait for the last response. An ``http://`` URL means prior knowledge."""
-    connections = [_Connection(url, mix) for _ in range(CONNECTIONS)]
-    began = time.monotonic()
-    with selectors.DefaultSelector() as selector:
-        for connection in connections:
-            selector.register(connection.socket, selectors.EVENT_READ, connection)
-            connection.send(more=True)
-        while (more := time.monotonic() < began + seconds) or any(one.sent > one.completed for one in connections):
-            if not (ready := selector.select(30)):
-                raise SystemExit(f"{url} sent nothing for 30 s")
-            for key, _ in ready:
-                key.data.receive()
-                key.data.send(more=more)
-    for connection in connections:
-        connection.socket.close()
-    completed = sum(connection.completed for connection in connections)
-    return Result(completed / (time.monotonic() - began), completed)
+class Clients:
+    """Connections that stay open between turns. An ``http://`` URL means prior knowledge."""
+
+    def __init__(self, url: str, mix: str) -> None:
+        self._connections = [_Connection(url, mix) for _ in range(CONNECTIONS)]
+
+    def send(self) -> int:
+        """Send a turn's requests, wait for the last response, and return their number."""
+        total = self._connections[0].sent + TURN_REQUESTS
+        with selectors.DefaultSelector() as selector:
+            for connection in self._connections:
+                selector.register(connection.socket, selectors.EVENT_READ, connection)
+                connection.send(total)
+            while any(connection.completed < total for connection in self._connections):
+                if not (ready := selector.select(30)):
+                    raise SystemExit("an HTTP/2 server sent nothing for 30 s")
+                for key, _ in ready:
+                    key.data.receive()
+                    key.data.send(total)
+        return CONNECTIONS * TURN_REQUESTS
+
+    def close(self) -> None:
+        for connection in self._connections:
+            connection.socket.close()

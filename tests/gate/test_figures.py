@@ -24,5 +24,7 @@ def test_a_published_command_names_a_benchmark_and_its_flags(name: str) -> None:
     for module, *words in map(str.split, CATALOG[name].commands):
         source = (ROOT / "benchmarks" / f"{module.replace('.', '/')}.py").read_text("utf-8")
         assert "results.save(" in source
+        if "turns.add_option(" in source:
+            source += (ROOT / "benchmarks/support/turns.py").read_text("utf-8")
         flags = [word.partition("=")[0] for word in words if word.startswith("-")]
         assert [flag for flag in flags if f'add_argument("{flag}"' not in source] == []

@@ -30,7 +30,11 @@ def published_with(name: str, figures: Figures) -> dict[str, Result]:
     published = documents.read_results(ROOT)
     old = published[name]
     changed = {row: old.figures[row] | values for row, values in figures.items()}
-    return published | {name: replace(old, release="1.0.0", figures=old.figures | changed)}
+    return published | {name: replace(old, release="1.0.0", other_load=0.0, figures=old.figures | changed)}
+
+
+def ratio(column: str, value: float) -> dict[str, float]:
+    return {column: value, f"{column}, lowest": value - 0.05, f"{column}, highest": value + 0.05}
 
 
 def readme_with(name: str, figures: Figures) -> list[str]:
@@ -46,10 +50,15 @@ def test_a_visible_loss_is_bold(ours: float, latency: str, rate: str) -> None:
     assert lines[2:] == [f"| Latency | {latency} | 2 |", f"| Rate | {rate} | 2 |"]
 
 
-def test_a_ratio_is_compared_with_one_and_shows_its_range() -> None:
+@pytest.mark.parametrize(
+    ("value", "cell"),
+    [(1.1, "**1.10** (1.05 to 1.15)"), (0.9, "0.90 (0.85 to 0.95)"), (1.052, "no clear difference (1.00 to 1.10)")],
+)
+def test_a_ratio_has_its_interval(value: float, cell: str) -> None:
     table = Table("Case", [Column("r", "Ratio", is_ratio=True)], [Row("a", "A")])
-    figures = {"a": {"r": 1.1, "r, lowest": 0.9, "r, highest": 1.2}}
-    assert markdown(table, result(figures)).endswith("| A | **1.10** (0.90 to 1.20) |")
+    assert markdown(table, result({"a": ratio("r", value)})).endswith(f"| A | {cell} |")
+    with pytest.raises(MissingFigure):
+        markdown(table, result({"a": {"r": value}}))
 
 
 @pytest.mark.parametrize("figures", [{"ms": {"ours": 1, "theirs": 2}}, {"ms": {"ours": 1}, "rate": {"ours": 1}}])
@@ -63,21 +72,25 @@ def test_numbers() -> None:
     assert list(map(number, values)) == ["0", "0.5", "23.8", "100", "13,838", "timeout"]
 
 
-def test_a_sentence_changes_its_direction_and_its_release() -> None:
-    sentences = readme_with("everyday", {"flags": {"Lictor rate ratio": 0.75}, "read": {"Lictor rate ratio": 1.1}})
+def test_a_headline_states_the_mix_and_the_range() -> None:
+    values = {"mixed": 1.02, "read": 0.1, "lock": 9}
+    sentences = readme_with("everyday", {row: ratio("Lictor/Consul CPU µs", value) for row, value in values.items()})
     assert len(sentences) == 5
-    assert "25% fewer KV writes" in sentences[2]
-    assert sentences[2].endswith("10% more reads. Measured on release 1.0.0.")
+    assert "no clear difference in CPU (0.97 to 1.07) for a mix" in sentences[2]
+    assert "best kind of request, they use 0.10 times" in sentences[2]
+    assert sentences[2].endswith("they use 9.00 times the CPU (8.95 to 9.05). Measured on release 1.0.0.")
 
 
 def test_the_readme_has_the_worst_result() -> None:
-    sentences = readme_with("tcp_proxy", {"bulk MB/s": {"lictor": 1, "envoy": 1000}})
-    assert sentences[-1].startswith("**The worst result.** Speed of a bulk transfer: 1000× worse than Envoy")
+    sentences = readme_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 900)})
+    assert sentences[-1].startswith("**The worst result.** CPU for a bulk transfer: 900.00 (899.95 to 900.05)")
 
 
-@pytest.mark.parametrize(("ratio", "verdict"), [(1.004, "equal"), (0.996, "equal"), (1.02, "1.02× worse")])
-def test_a_difference_that_rounds_away_is_called_equal(ratio: float, verdict: str) -> None:
-    published = published_with("http_proxy", {"pair, typical": {"Lictor CPU ratio": ratio}})
+@pytest.mark.parametrize(
+    ("value", "verdict"), [(1.04, "no clear difference (0.99 to 1.09)"), (2, "2.00 (1.95 to 2.05)")]
+)
+def test_a_chart_shows_the_interval(value: float, verdict: str) -> None:
+    published = published_with("http_proxy", {"pair": ratio("Lictor/HAProxy CPU µs", value)})
     texts = [text.strip() for text in ElementTree.fromstring(summary.charts(published)["proxies"]).itertext()]
     after_label = texts[texts.index("CPU per HTTP request, against HAProxy") + 1 :]
     assert next(filter(None, after_label)) == verdict

@@ -27,7 +27,8 @@ class Checkout:
         self.failing = ""
         shutil.copytree(ROOT / "benchmarks/results", root / "benchmarks/results")
         (root / "docs/images").mkdir(parents=True)
-        for name in ("README.md", "docs/performance.md"):
+        (root / "docs/design").mkdir()
+        for name in (documents.PAGE, *documents.OTHER_PAGES.values()):
             shutil.copy(ROOT / name, root / name)
 
     def run(self, words: Sequence[str], path: Path, python: str) -> None:
@@ -49,6 +50,7 @@ class Checkout:
 def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Checkout:
     checkout = Checkout(tmp_path)
     monkeypatch.setattr(running, "run", checkout.run)
+    monkeypatch.setattr(running, "busy_cores", lambda: 0.0)
     monkeypatch.setattr(results, "git", lambda *words: "abc" if words[0] == "rev-parse" else "")
     return checkout
 
@@ -61,6 +63,14 @@ def test_a_run_replaces_its_result_and_the_documents(checkout: Checkout) -> None
     readme, page, _ = checkout.files()
     assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in readme
     assert "| partitioned | 7.25 |" in page
+
+
+def test_a_result_says_that_the_machine_was_busy(checkout: Checkout, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(running, "busy_cores", lambda: 1.25 if len(checkout.ran) == 1 else 0.0)
+    checkout.publish()
+    readme, page, _ = (" ".join(text.split()) for text in checkout.files())
+    assert f"7.25 s. Measured on release {LICTOR_VERSION}, on a busy machine." in readme
+    assert "other programs used 1.25 cores" in page
 
 
 def test_a_partial_result_changes_nothing(checkout: Checkout) -> None:

@@ -48,3 +48,17 @@ def test_a_figure_is_clearly_worse_only_if_it_is_worse_twice(at_once: int) -> No
     group = Group(lambda _: nullcontext(loads), minutes=0, at_once=at_once)
     assert compare(group, [OLDER, NEWER]) == ["regressed"]
     assert values == {"steady": [], "unlucky": [], "regressed": []}
+
+
+def test_a_timed_figure_is_worse_only_if_its_interval_excludes_one() -> None:
+    assert Comparison("CPU µs", [(100, 119), (100, 121)] * 3, is_timed=True).verdict(Margin()) == WORSE
+    noisy = Comparison("CPU µs", [(100, 60), (100, 180)] * 3, is_timed=True)
+    assert noisy.verdict(Margin()) == "no clear difference"
+
+
+def test_timed_loads_take_turns() -> None:
+    pytest.importorskip("grpc", reason="the benchmarks need: packaging/install --all-tests")
+    from benchmarks.releases import Group, compare
+
+    loads = [lambda release: {"steady": 1, "regressed": 1 if release is OLDER else 1.2}]
+    assert compare(Group(lambda _: nullcontext(loads), minutes=0, limit_s=60), [OLDER, NEWER]) == ["regressed"]
