@@ -21,6 +21,11 @@ if TYPE_CHECKING:
     from node.api.client.results import MeshStatus
 
 WAIT_S = 10.0
+_UNVERIFIED = Reason(
+    "quorum",
+    "this agent is cut off, or its servers are down: the token cannot be checked now because no server responds",
+    "run lictor status on a server, and check the network between this host and the servers' RPC port",
+)
 
 
 def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | Reason | None:
@@ -38,16 +43,24 @@ def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Find
 def status_in_outage(api: Api) -> MeshStatus | None:
     """Return the agent's diagnosis, if it responds. The token of an expelled host is deleted, but this needs none."""
     with suppress(UserFacingError):
-        for token in dict.fromkeys((api.token, "")):
-            with suppress(Rejected):
-                return api.copy_with(token=token, wait_s=WAIT_S).mesh.status().fetch()
+        return _diagnosis(api)
     return None
+
+
+def _diagnosis(api: Api) -> MeshStatus:
+    if api.token:
+        with suppress(Rejected):
+            return api.copy_with(wait_s=WAIT_S).mesh.status().fetch()
+    return api.copy_with(token="", wait_s=WAIT_S).mesh.status().fetch()
 
 
 def missing_leader(api: Api) -> Reason | None:
     """Return why the agent has no leader."""
-    status = status_in_outage(api)
-    reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in (status["Troubles"] if status else ()))
+    try:
+        status = _diagnosis(api)
+    except UserFacingError as error:  # after a restart, an agent cannot even check the anonymous token
+        return _UNVERIFIED if error.reason == TOKEN_UNVERIFIED else None
+    reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in status["Troubles"])
     return next((reason for reason in reasons if reason.cause == "quorum"), None)
 
 

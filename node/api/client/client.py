@@ -49,6 +49,8 @@ TIMED_OUT = "timed out"
 GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
+TOKEN_CHECK_S = 2.0
+"""How long an agent that is cut off may try to check a token."""
 PROBE_TIMEOUT_S = 1.0
 REDIRECTS_MAX = 10
 _REDIRECTS = (301, 302, 307, 308)
@@ -315,7 +317,7 @@ class ApiClient(Subjects):
         return not _is_lictor_version(response.status, response.body)
 
     def _connection_lost_error(self, method: str, reason: str) -> ApiError:
-        if method == "GET" and self.is_reachable():
+        if method == "GET" and self.is_reachable(PROBE_TIMEOUT_S + TOKEN_CHECK_S):
             return NoResponse(
                 f"the agent at {self.address} is running, but got no response from the cluster in time ({reason}). "
                 "See: lictor members -stale; lictor cluster status"

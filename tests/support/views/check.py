@@ -106,6 +106,9 @@ def _require_states(truth: Truth, observer: str, states: dict[str, str]) -> None
 
 def _require_outage(truth: Truth, observer: str, text: str) -> None:
     """A node says that it may be cut off, unless it can see that too many servers are dead."""
+    if UNVERIFIED in text:  # it reveals no names
+        assert "this agent is cut off" in text, text
+        return
     dead = [name for name in truth.servers if "failed" in truth.states(observer, name)]
     if 2 * len(dead) < len(truth.servers):
         assert f"{observer} is cut off" in text, text
