@@ -47,6 +47,8 @@ def copy_manual(directory: Path) -> None:
     shutil.copytree(ROOT / "docs", directory / "docs", ignore=shutil.ignore_patterns("site"))
     for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "TESTING.md", "SECURITY.md", "cluster.toml"):
         copy(ROOT / name, directory / name)
+    for page in ROOT.glob("tests/*/README.md"):
+        copy(page, directory / page.relative_to(ROOT))
 
 
 def _build_site(work: Path, target: Path) -> None:

@@ -1,1 +1,1 @@
-"""Whole clusters of the real ``lictor`` program, on the simulated operating system. See TESTING.md."""
+"""Whole clusters of the real ``lictor`` program, on the simulated operating system. See ../README.md."""

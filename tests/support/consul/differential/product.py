@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 from dnslib import QTYPE, DNSRecord
 
-from node.waiting import wait_until
 from tests.support.api.acl import ROOT
 from tests.support.consul.differential.normal_form import NormalForm
 from tests.support.consul.differential.steps import (
@@ -21,7 +20,7 @@ from tests.support.consul.differential.steps import (
     Json,
     Step,
 )
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 EXPIRY_WAIT_S = 10.0
 _WRITTEN_BY = {"keys": "^kv|^txn", "sessions": "^session", "queries": "^query"}
