@@ -84,7 +84,9 @@ class Model:
         rules = resolver.get("Failover", {})
         failover = rules.get(subset) or rules.get("*") or {"Targets": []}
         last_resort: list[str] = []
-        for entry, name in map(self._target, (place, *failover.get("Targets", [failover]))):
+        # A failover to the same service keeps the subset, and so adds nothing.
+        others = [item for item in failover.get("Targets", [failover]) if item != {"Service": resolver["Name"]}]
+        for entry, name in map(self._target, (place, *others)):
             members = [item for item in INSTANCES if item[:3] == entry["Name"] and name.endswith((item[-2:], "all"))]
             usable = ("passing",) if entry["Subsets"][name].get("OnlyPassing") else ("passing", "warning")
             if healthy := [item for item in members if self._health[item] in usable]:
