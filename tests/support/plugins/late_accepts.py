@@ -11,11 +11,11 @@ from asyncio.selector_events import BaseSelectorEventLoop
 _create_transport = BaseSelectorEventLoop._accept_connection2
 
 
-async def _create_transport_or_close(loop, protocol_factory, connection, extra, context, server, *more):
+async def _create_transport_or_close(loop, protocol_factory, connection, extra, tls, server, *more, **options):
     if server is not None and not server.is_serving():
         connection.close()
     else:
-        await _create_transport(loop, protocol_factory, connection, extra, context, server, *more)
+        await _create_transport(loop, protocol_factory, connection, extra, tls, server, *more, **options)
 
 
 def close_late_accepts() -> None:
