@@ -45,7 +45,7 @@ class _Directory:
         (Check("n1", "c", status="passing"),),
     )
 
-    async def service_name(self, name: str) -> str | None:
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
         return name
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:

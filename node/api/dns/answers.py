@@ -191,7 +191,10 @@ class Zone:
         if name.lookup == QUERY:
             question.reply.edns.depends_on_client = True
             instances, service, ttl = await directory.run_prepared_query(name.name, question.client)
-        elif service := await directory.service_name(name.name) or "":
+        elif (
+            service := await directory.service_name(name.name, in_mesh=name.lookup in (CONNECT, *GATEWAY_LOOKUPS))
+            or ""
+        ):
             instances = await self._find_instances(directory, name, service)
             ttl = ""
         else:

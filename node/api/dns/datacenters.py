@@ -149,12 +149,13 @@ class _FederatedDirectory:
         depend_on(is_current)
         return result
 
-    async def service_name(self, name: str) -> str | None:
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
         result = await self.read("catalog.services")
         key = self._datacenter, "services"
-        return self._shared.memo(key, result, lambda: {name_key(str(item)): str(item) for item in result.raw}).get(
-            name
-        )
+        names = self._shared.memo(key, result, lambda: {name_key(str(item)): str(item) for item in result.raw})
+        if in_mesh and name not in names:
+            return await self.mesh_name(name) or None
+        return names.get(name)
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         result = await self.read("health.connect" if connect else "health.service", {"service": service})
@@ -247,7 +248,7 @@ class _ConsulDirectory:
         self._datacenter = datacenter
         self._consul = consul
 
-    async def service_name(self, name: str) -> str | None:
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
         return name  # Consul's catalog ignores case
 
     async def mesh_name(self, service: str) -> str:

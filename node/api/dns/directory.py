@@ -35,7 +35,7 @@ from raftstate.model.proxy.observations import DNS_TOKEN_DENIED, NO_DNS_TOKEN
 from raftstate.model.proxy.transparent import MeshService, named_virtual_address
 from raftstate.model.rows.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.rows.prepared_query import ServiceQuery
-from raftstate.model.values.name_case import name_key
+from raftstate.model.values.name_case import Spellings, name_key
 from raftstate.model.values.pod_identity import IDENTITY_PREFIX
 from raftstate.model.values.pods import SYNC_PREFIX
 
@@ -46,7 +46,7 @@ CLIENT_AUTHORIZER: ContextVar[Authorizer | None] = ContextVar("dns_client_author
 class Directory(Protocol):
     """One datacenter's data for DNS; `ViewDirectory` documents the methods. They may raise NodeError."""
 
-    async def service_name(self, name: str) -> str | None: ...
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None: ...
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances: ...
 
@@ -132,8 +132,11 @@ class ViewDirectory:
         self._views.release(self._services)
         self._views.release(self._nodes)
 
-    async def service_name(self, name: str) -> str | None:
-        """Return the registered spelling of a service name, matched case-insensitively."""
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
+        """Return the registered spelling of a service name, matched case-insensitively.
+
+        ``in_mesh``: also find a name that has proxies or routing entries, but no instance.
+        """
         view = await self._view("catalog.service_names")
         spelling: str | None = name
         if name not in view.rows:  # the index is built again after each change of the list
@@ -142,10 +145,19 @@ class ViewDirectory:
             )
         if spelling is None and "_" in name and view.memo("has pods", lambda: _has_pods(view)):
             spelling = await self.mesh_name(name) or None  # the catalog does not list Kubernetes Services
-        if spelling is not None and not (await self._authorizer()).allows("service", spelling, READ):
-            self._record("service", spelling, ("service", spelling))
+        if spelling is None and in_mesh:
+            row = (await self._view("catalog.virtual_addresses")).by_key(MeshService).get(name)
+            spelling = None if row is None else row.name
+        if spelling is None:
             return None
-        return spelling
+        authorizer = await self._authorizer()
+        if authorizer.allows("service", spelling, READ):
+            return spelling
+        for other in view.memo("spellings", lambda: Spellings(view.rows)).of(spelling):
+            if authorizer.allows("service", other, READ):
+                return other
+        self._record("service", spelling, ("service", spelling))
+        return None
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         """Return the usable instances of a service, or of its mesh proxies, optionally filtered by tag.

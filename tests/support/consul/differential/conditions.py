@@ -111,3 +111,8 @@ def token_has_written_to_agent(difference: Difference) -> bool:
 
 def replaces_separate_checks(difference: Difference) -> bool:
     return "replace-existing" in difference.steps[-1].path and has("check/register", "maintenance")(difference)
+
+
+def hides_intentions(difference: Difference) -> bool:
+    rules = (step.body.get("Rules", "") for step in difference.steps if step.method == "GRANT")
+    return any('intentions = "deny"' in text for text in rules)

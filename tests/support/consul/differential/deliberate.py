@@ -32,9 +32,9 @@ DELIBERATE = (
         is_cosmetic=True,
     ),
     Deliberate(
-        "Lictor omits `AutoVirtualIPs`, `AutoHostRewrite` and `ServiceKind`. It may omit or fill in other "
-        "defaults: a check's `Interval` and `Timeout`, a proxy's local address, and `Default` and `Definition` "
-        "in a discovery chain.",
+        "Lictor omits a discovery chain's virtual IPs, and a gateway service's kind and host rewrite. It may "
+        "omit or fill in other defaults: a check's `Interval` and `Timeout`, a proxy's local address, and "
+        "`Default` and `Definition` in a discovery chain.",
         "They describe each product's own proxies.",
         r"Chain\S*\.(AutoVirtualIPs|Default|Definition)"
         r"|^catalog/gateway-services/: \S+\.(AutoHostRewrite|ServiceKind) missing"
@@ -124,6 +124,14 @@ DELIBERATE = (
         "A service that registers again must not lose what an operator has added.",
         r"^agent/service/register: \.state\.(checks(\.\*)?|health|sessions|keys\S*) (extra|differs)",
         when.replaces_separate_checks,
+    ),
+    Deliberate(
+        "If only a check's output changes, the catalog gets it with the next periodic sync. "
+        "`check_update_interval` has no effect.",
+        "It saves a write for each run. Consul also defers it by default.",
+        r"^(?!agent/health|agent/checks)[^|]*(\.state\.health|\.Checks|/: \.body)\.Output ",
+        when.has("agent/check/"),
+        is_cosmetic=True,
     ),
     Deliberate(
         "Enabling maintenance mode again replaces its reason. Consul keeps the first one.",
@@ -255,6 +263,13 @@ DELIBERATE = (
         "The agent has an identity of its own. In Consul, the catalog keeps an outdated state.",
         r"^agent/[^:]*: \.state\.(health|node|sessions|keys)",
         when.token_has_written_to_agent,
+    ),
+    Deliberate(
+        "`agent/connect/authorize` needs only `service:write`, even if the token may not read the service's "
+        "intentions.",
+        "The same permission runs the service's sidecar, which receives those intentions.",
+        r"^intention authorize: denied -> 200",
+        when.hides_intentions,
     ),
     Deliberate(
         "`connect/intentions/check` names the deciding intention, with only `service:read`.",

@@ -22,6 +22,7 @@ from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
 from tests.support.api.dns import ask, resolving, settle, values
 from tests.support.promises import eventually
+from tests.support.state.log import at_level
 
 
 async def test_services_nodes_and_negatives(tmp_path: Path) -> None:
@@ -105,6 +106,15 @@ async def test_connect_queries_return_sidecars(tmp_path: Path) -> None:
         await settle(node, dns, "web.connect.consul", 1)
         port = node.agent.local.services["web-sidecar-proxy"].row.port
         assert values(await ask(dns, "web.connect.consul", "SRV")) == [f"1 1 {port} n1.node.dc1.consul."]
+
+
+async def test_a_connect_query_finds_a_proxy_whose_service_has_no_instance(tmp_path: Path) -> None:
+    async with resolving(tmp_path) as (node, dns):
+        at_level(node.backend.machine)
+        proxy = {"Name": "edge", "Kind": "connect-proxy", "Port": 80, "Proxy": {"DestinationServiceName": "Web"}}
+        await node.put("/v1/agent/service/register", proxy)
+        await settle(node, dns, "web.connect.consul", 1)
+        assert (await ask(dns, "web.service.consul")).header.rcode == RCODE.NXDOMAIN
 
 
 async def test_ingress_queries_return_gateways(tmp_path: Path) -> None:
@@ -315,7 +325,7 @@ async def test_a_response_costs_only_as_much_as_the_records_that_fit() -> None:
             yield target
 
     class Crowded(Nobody):
-        async def service_name(self, name: str) -> str | None:
+        async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
             return name
 
         async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
@@ -335,7 +345,7 @@ async def test_a_response_costs_only_as_much_as_the_records_that_fit() -> None:
 class Nobody:
     """A directory without entries."""
 
-    async def service_name(self, name: str) -> str | None:
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
         return None
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:

@@ -111,7 +111,7 @@ class _Directory:
             for i in range(10)
         ]
 
-    async def service_name(self, name: str) -> str | None:
+    async def service_name(self, name: str, *, in_mesh: bool = False) -> str | None:
         return name
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
