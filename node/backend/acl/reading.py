@@ -18,8 +18,8 @@ from node.backend.acl.tokens import Principal
 from node.backend.fairness.pages import PagedRows, select
 from node.backend.fairness.scheduler import batches, pause
 from node.backend.interface import Contact, QueryResult, ReadMode, Reads
+from node.backend.new_defaults import as_looked_up
 from node.backend.protocol.declarations import spec_of
-from node.backend.selection.new_defaults import as_looked_up
 from node.errors import Refused
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.entries import BadEntry, compile_plan

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.backend.interface import ReadMode, Reads
-from node.backend.selection.new_defaults import as_looked_up
+from node.backend.new_defaults import as_looked_up
 from raftstate.entries.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.entries.gateway_status import Entries, services_behind
 from raftstate.entries.ingress import INGRESS, wildcard_ports

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.requests.context import Context
-from node.backend.selection.new_defaults import as_looked_up
+from node.backend.new_defaults import as_looked_up
 from node.backend.selection.proxy_mode import with_mode
 from node.backend.selection.proxy_settings import upstream_config
 from raftstate.entries.affected import Entries

@@ -8,10 +8,10 @@ from functools import partial
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
 from node.api.http.writes.certificate_keys import with_sealed_keys
+from node.backend.new_defaults import has_default
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.backend.protocol.replication_rpcs import PRIMARY, replication_status
-from node.backend.selection.new_defaults import has_default
 from node.multicluster.replication.global_writes import is_global_write
 from node.server.backend.admission import require_within_limits
 from node.server.backend.key_admission import require_loadable_cas

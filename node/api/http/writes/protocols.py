@@ -15,7 +15,7 @@ from typing import Any
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
-from node.backend.selection.new_defaults import as_looked_up
+from node.backend.new_defaults import as_looked_up
 from raftstate.entries import INTENTIONS, KINDS, BadEntry
 from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.compiler import SPLITS_MAX, SPLITTER, Budget, OverBudget, compile_plan
