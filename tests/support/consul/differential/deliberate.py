@@ -283,9 +283,10 @@ DELIBERATE = (
     ),
     # DNS
     Deliberate(
-        "DNS answers have only records of the requested type, and a node's metadata only for `NODE.node`.",
+        "DNS answers have only records of the requested type or a CNAME, and a node's metadata only for `NODE.node`.",
         "Resolvers discard the other records.",
         r"^dns \w+ \w+: \.body\.extra TXT missing"
+        r"|^dns \w+ TXT: \.body\.answer CNAME extra"
         r"|^dns (service|connect|query) (TXT: \.body|ANY: \.body\.answer TXT)[^|]* missing",
     ),
     Deliberate(
