@@ -25,8 +25,8 @@ A configuration entry is written to the Raft log with the keys that the user sup
 key that it does not know. A field of an entry therefore needs its level whenever its key is present, even with the
 default value.
 
-Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
-commands write to it. Nor does a field that the last release stores but ignores.
+Nothing else is needed: no check in a handler, and none in the state machine. A new table sets `since_level` too, so
+that its digest is omitted while it is empty. A field that the last release stores but ignores needs no level.
 """
 
 from __future__ import annotations

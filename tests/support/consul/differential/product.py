@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from dnslib import QTYPE, DNSRecord
 
+from node.waiting import polls
 from tests.support.api.acl import ROOT
 from tests.support.consul.differential.normal_form import NormalForm
 from tests.support.consul.differential.steps import (
@@ -20,7 +21,7 @@ from tests.support.consul.differential.steps import (
     Json,
     Step,
 )
-from tests.support.promises import PATIENCE_S, wait_until
+from tests.support.promises import PATIENCE_S
 
 EXPIRY_WAIT_S = 10.0
 _WRITTEN_BY = {"keys": "^kv|^txn", "sessions": "^session", "queries": "^query"}
@@ -196,11 +197,7 @@ class Product:
         request = step.method, self.fill(step.path), body, self.token_for(step)
         self._unused = {table for table in self._unused if not re.search(_WRITTEN_BY[table], step.path)}
         if step.until:
-            return {
-                "status": bool(
-                    wait_until(lambda: bool(re.search(step.until, str(self.send(*request).body))), EXPIRY_WAIT_S)
-                )
-            }
+            return {"status": any(re.search(step.until, str(self.send(*request).body)) for _ in polls(EXPIRY_WAIT_S))}
         status, body, headers = self.send(*request)
         self.said = f"{status} {body}"
         if status == 200 and step.saves:
