@@ -150,7 +150,9 @@ def _is_revoked(item: Endpoint, revoked: _Revoked) -> bool:
     return not revoked.isdisjoint((("", item.service, id), ("", "", id), (item.node, "", id)))
 
 
-def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked, any_element: bool) -> dict[str, Route]:
+def _routes_of(
+    service: str, view: View, subsets: Subsets, revoked: _Revoked, any_element: bool = False
+) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
     Service and subset routes exclude instances that are revoked or in maintenance, because the gateway picks the
