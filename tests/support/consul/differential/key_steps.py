@@ -86,13 +86,18 @@ def expiry(draw: Choices) -> Step:
     holder = {"LockDelay": draw.pick("0s", "1s"), "Behavior": draw.pick("release", "delete"), "Checks": ["timer"]}
     if cause == "session TTL":
         holder["TTL"] = "1s"
-    check = {"Name": "timer", "Status": "passing", "TTL": "1s" if cause == "check TTL" else "1h"}
+    check = {"Name": "timer", "Status": "passing", "TTL": "1h"}
+    endings = {
+        "session TTL": Step("", "PUT", "session/renew/$s0"),
+        "check TTL": Step("", "PUT", "agent/check/register", check | {"TTL": "1s"}),
+        "destroy": Step("", "PUT", "session/destroy/$s0"),
+    }
     calls = (
         Step("", "PUT", "session/create", {"LockDelay": "0s"}, saves="$s1"),
         Step("", "PUT", "agent/check/register", check),
         Step("", "PUT", "session/create", holder, saves="$s0"),
         Step("", "PUT", f"{key}?acquire=$s0", "x"),
-        Step("", "PUT", f"session/{'destroy' if cause == 'destroy' else 'renew'}/$s0"),
+        endings[cause],
         Step("", "GET", "session/info/$s0", until=r"^(\[\]|None)$"),
         Step("", "GET", key),
         Step("", "PUT", f"{key}?acquire=$s1", "y"),
