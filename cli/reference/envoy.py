@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.api.envoy.differences import Difference
+from raftstate.entries.envoy_differences import Difference
 
 _HEADER = """\
 # HTTP differences between the proxies

@@ -7,9 +7,8 @@ characters apart matches that form exactly as the built-in proxy matches the tex
 
 from __future__ import annotations
 
-import re
-
 from node.api.envoy.types import EnvoyConfig
+from raftstate.model.values.byte_regex import BEYOND_ASCII, IGNORES_CASE, needs_unicode
 
 NAMESPACE = "lictor.request"
 LUA = r"""
@@ -32,22 +31,10 @@ local function store(handle, key, value) handle:streamInfo():dynamicMetadata():s
 """
 """``text`` and ``narrow`` return the two forms. Both have the placeholder for each byte that is not valid UTF-8."""
 
-_BEYOND_ASCII = re.compile(r"[^\x00-\x7e]|\\[pPC0-7]|\\x(?![0-6])|:\^?(?:ascii|cntrl):")
-_IGNORES_CASE = re.compile(r"\(\?[a-zA-Z]*i")
-_SAME_FOR_BYTES = re.compile(r"\\[^\w]|(?:\.|\[\^[ -Z^-~]+\])[*+]|\[(?!\^)[ -Z^-~]+\]")
-_DIFFERS_FOR_BYTES = re.compile(r"[.\[]|\\[^dsw]|[^\x00-\x7f][*+?{]")
-
 
 def form_for(regex: str) -> str:
     """Return the form of a text that an expression is matched against."""
-    return "text" if _BEYOND_ASCII.search(regex) else "narrow"
-
-
-def needs_unicode(regex: str) -> bool:
-    """Whether Envoy can match an expression only against ASCII, such as ``[äö]`` or ``\\pL``."""
-    if form_for(regex) == "narrow":
-        return False
-    return bool(_IGNORES_CASE.search(regex) or _DIFFERS_FOR_BYTES.search(_SAME_FOR_BYTES.sub("a", regex)))
+    return "text" if BEYOND_ASCII.search(regex) else "narrow"
 
 
 def undecidable(regex: str) -> list[EnvoyConfig]:
@@ -56,7 +43,7 @@ def undecidable(regex: str) -> list[EnvoyConfig]:
         return [matching(r"(?s).*[^\x00-\x7e].*")]
     if form_for(regex) == "text":
         return [{"contains": "\x7f"}]
-    if _IGNORES_CASE.search(regex):
+    if IGNORES_CASE.search(regex):
         return [{"contains": "\N{KELVIN SIGN}"}, {"contains": "\N{LATIN SMALL LETTER LONG S}"}]
     return []
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.api.envoy.differences import Difference
+from raftstate.entries.envoy_differences import Difference
 from tests.support.proxy_comparison.mesh import ENVOY, Pairing
 from tests.support.proxy_comparison.model import Model, is_unusual
 from tests.support.proxy_comparison.wire import Outcome, Request

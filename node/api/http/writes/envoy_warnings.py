@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from node.api.envoy.entry_differences import differences_in
 from node.api.http.requests.context import Context
 from raftstate.entries.lint import WARNINGS_MAX
+from raftstate.entries.lint.envoy import differences_in
 from raftstate.model.proxy.settings import ALL, DECLARED, HTTP, INBOUND, INBOUND_HTTP, settings_of
 from raftstate.model.proxy.sidecar_facts import facts_in
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX, Check

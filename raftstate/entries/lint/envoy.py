@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from node.api.envoy.differences import Difference
-from node.api.envoy.stored_text import needs_unicode
 from raftstate.entries.checks import body_fields, read_entry
 from raftstate.entries.consul_meanings import permission_lists
+from raftstate.entries.envoy_differences import Difference
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.proxy.normalization import KEEP_UNCHANGED
 from raftstate.model.proxy.plan import Match
 from raftstate.model.rows.intention import HTTPMatch
+from raftstate.model.values.byte_regex import needs_unicode
 
 _OWN_HEADERS = (
     ":scheme", "connection", "expect", "keep-alive", "proxy-connection", "te", "transfer-encoding", "via",
