@@ -78,7 +78,7 @@ groups:
         expr: 'lictor_finding{code="agent-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output><said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output>. Its sidecars may still run with their last intentions: later changes have not reached them<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingClockSkew
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m

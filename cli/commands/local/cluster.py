@@ -30,7 +30,7 @@ from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.call_faults import CallFaults
 from cli.local.cluster.datacenters import Datacenters, full_name
 from cli.local.cluster.layout import Layout, Plan, tables_of, write_plan
-from cli.local.cluster.mesh import Mesh, WorkloadStatus
+from cli.local.cluster.mesh import Mesh, WorkloadStatus, with_node_health
 from cli.local.cluster.ownership import disown, remove
 from cli.local.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, forget_children
@@ -309,7 +309,7 @@ def status(args: Args) -> int:
         )
     supervisor = supervisor_of(args)
     nodes = supervisor.status(asks_clients=args.boolean("json"))
-    workloads = _mesh(supervisor).status()
+    workloads = with_node_health(supervisor, nodes, _mesh(supervisor).status())
     states = {node.name: node.state for node in nodes} | {workload.name: workload.state for workload in workloads}
     if args.boolean("json"):
         print_json([*map(asdict, nodes), *map(asdict, workloads)])

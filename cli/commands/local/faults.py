@@ -30,13 +30,13 @@ from raftstate.model.proxy.request_tests import BLACKHOLE, RESET
 commands = Commands()
 
 
-def _for_each_process(args: Args, action: Callable[[Supervisor, str], None], past_tense: str) -> None:
-    """Call ``action`` for each process named in the arguments, and print ``past_tense`` followed by its name."""
+def _for_each_process(args: Args, action: Callable[[Supervisor, str], bool | None], past_tense: str) -> None:
+    """Call ``action`` for each process named in the arguments, and report it unless that returns False."""
     for (supervisor, name), label in targets_of(args):
         if label != name and supervisor.config.datacenter in args.positional and supervisor.state(name) == DEAD:
             continue  # skip dead nodes when the argument is a whole datacenter
-        action(supervisor, name)
-        echo(f"{past_tense} {label}")
+        if action(supervisor, name) is not False:
+            echo(f"{past_tense} {label}")
 
 
 @commands.add("cluster kill", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
@@ -86,10 +86,12 @@ def resume(args: Args) -> None:
         echo("Nothing is paused.")
 
 
-def _resume(supervisor: Supervisor, name: str) -> None:
-    if supervisor.state(name) == RUNNING:
+def _resume(supervisor: Supervisor, name: str) -> bool:
+    was_running = supervisor.state(name) == RUNNING
+    if was_running:
         note(f"Note: {name} was not paused")
     supervisor.resume(name)
+    return not was_running
 
 
 def _processes_in(state: str, supervisor: Supervisor) -> list[str]:
@@ -99,9 +101,15 @@ def _processes_in(state: str, supervisor: Supervisor) -> list[str]:
 
 @commands.add("cluster partition", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def partition(args: Args) -> None:
-    """Partition these nodes, service instances or datacenters from all others."""
+    """Partition these nodes, service instances or datacenters from all others.
+
+    A partition of nodes replaces the previous one. To keep a node partitioned, name it again.
+    """
     if federation := federation_of(args):
-        federation.partition(federation.find_all(args.positional))
+        targets = federation.find_all(args.positional)
+        previous = [(owner, name) for owner in federation.supervisors.values() for name in owner.partitioned_nodes()]
+        federation.partition(targets)
+        _note_reconnected([full_name(target) for target in previous if target not in targets])
         echo(f"Partitioned: {', '.join(federation.partitioned_nodes())}")
         return
     supervisor = supervisor_of(args)
@@ -109,8 +117,15 @@ def partition(args: Args) -> None:
     if instances := [name for name in names if name not in supervisor.names]:
         CallFaults(supervisor).inject(*(item for name in instances for item in isolation(name)))
     if nodes := [name for name in names if name in supervisor.names]:
+        reconnected = [name for name in supervisor.partitioned_nodes() if name not in nodes]
         supervisor.partition(nodes)
+        _note_reconnected(reconnected)
     echo(f"Partitioned: {', '.join(names)}")
+
+
+def _note_reconnected(names: list[str]) -> None:
+    if names:
+        note(f"Note: this partition replaces the previous one. Reconnected: {', '.join(names)}")
 
 
 _SLOWNESS_FIELDS = {"disk": "disk_s", "bandwidth": "bits_per_s", "delay": "delay_s"}

@@ -91,7 +91,10 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     if "Error" in status:
         yield f"Cannot get the status of services and calls: {status['Error']}", "yellow"
         return
-    yield ", ".join(_counts(status)), ""
+    if any((status["Servers"], status["Agents"], status["Services"], status["Sidecars"])):
+        yield ", ".join(_counts(status)), ""
+    else:  # every cluster has a server, so the catalog could not be read
+        yield "The numbers of servers, client agents, services and sidecars are unknown.", ""
     yield from problem_lines(status["Troubles"])
     if status.get("Unverified"):
         yield f"The mesh is not verified: {status['Unverified']}.", "yellow"

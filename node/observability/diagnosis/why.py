@@ -18,7 +18,7 @@ from node.observability.diagnosis.hops import failing_calls
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path
 from node.observability.diagnosis.rules import paths as rules
-from node.observability.diagnosis.rules.calls import ejection
+from node.observability.diagnosis.rules.calls import ejection, request_tests
 from node.observability.diagnosis.rules.gateways import cut_off_gateways
 from node.observability.diagnosis.rules.processes import processes, with_process
 from node.observability.diagnosis.rules.streaks import concerns, streak_findings
@@ -49,7 +49,7 @@ class Answer:
     other_failure: str = ""
     """If nothing does: other calls between the two services that keep failing."""
     remarks: Sequence[str] = ()
-    """What no probe shows: the caller's dropped UDP datagrams, and unreliable processes on the path."""
+    """What no probe shows: dropped UDP datagrams, and unreliable processes and injected faults on the path."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
@@ -63,6 +63,8 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
         if item.subject.node in nodes and item.subject.service in services
     )
     answer = _explain(diagnosis, _with_reports(diagnosis, path))
+    if answer.reason.cause != NOTHING:  # otherwise its text names them
+        found += (item for item in request_tests(diagnosis.evidence) if item.subject.service in path.called_services)
     remarks = [f"{item.text}: {item.remedy}" for item in found if item.text not in answer.reason.text]
     return dataclasses.replace(answer, remarks=remarks)
 

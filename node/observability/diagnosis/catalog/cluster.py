@@ -274,9 +274,11 @@ SECURE_UNFINISHED = Code(
     "secure-unfinished", "keys", NOTE,
     "the keys that derive from `encrypt` are being replaced. To follow the progress: lictor secure",
 )
+STALE_INTENTIONS = ". Its sidecars may still run with their last intentions: later changes have not reached them"
 AGENT_DOWN = Code(
     "agent-down", "agent", WARNING,
-    "the agent on {node} is not responding, so its services are marked critical: {output}{said}",
+    "the agent on {node} is not responding, so its services are marked critical: {output}"
+    + STALE_INTENTIONS + "{said}",
     f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
     {
         Case.LOCAL: f"{_START_LOCAL}; {_AGENT_LOG}",

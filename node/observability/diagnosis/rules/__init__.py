@@ -42,8 +42,8 @@ def complete_rule(function: Rule) -> Rule:
 
 
 def percent(share: float) -> str:
-    """Format a fraction as a percentage."""
-    return f"{share * 100:.0f} %"
+    """Format a fraction as a percentage, up to 100: calls and their errors may be counted in different intervals."""
+    return f"{min(share, 1.0) * 100:.0f} %"
 
 
 def duration(seconds: float) -> str:

@@ -115,7 +115,10 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             node in voters and len(voters - down) <= quorum and servers.silent_s.get(node, RESTART_S) >= RESTART_S
         )
         severity = DEGRADED if is_risk else WARNING
-        yield codes.SERVER_DOWN(severity, quorum=quorum, servers=len(voters), **_server_state(evidence, node, case))
+        args = _server_state(evidence, node, case)
+        if node in critical and any(row.node.node == node for rows in evidence.endpoints.values() for row in rows):
+            args["said"] = codes.STALE_INTENTIONS + args["said"]
+        yield codes.SERVER_DOWN(severity, quorum=quorum, servers=len(voters), **args)
     yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
     for node, check in critical.items():
         if node in servers.former:
@@ -125,7 +128,9 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             )
         elif node not in servers.names:
             agent_case = Case.KUBERNETES if evidence.is_kubernetes_node(node) else case
-            yield codes.AGENT_DOWN(output=one_line(check.output), **as_reported(evidence, node, agent_case))
+            yield codes.AGENT_DOWN(
+                output=one_line(check.output).rstrip("."), **as_reported(evidence, node, agent_case)
+            )
     yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
 
 

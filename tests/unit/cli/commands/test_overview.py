@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from cli.commands.observe.overview import PROBLEMS_MAX, problem_lines
+from cli.commands.observe.overview import PROBLEMS_MAX, problem_lines, status_lines
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem, worst_first
 from raftstate.model.wire import to_json
 
@@ -48,3 +48,9 @@ def test_unused_routes_do_not_hide_failing_calls() -> None:
 
 def test_a_warning_is_marked() -> None:
     assert lines([Problem("app", WARNING, "slow"), Problem("app", DEGRADED, "down")]) == ["- down", "- Warning: slow"]
+
+
+def test_the_counts_are_unknown_without_the_catalog() -> None:
+    status = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars"), 0) | {"Troubles": []}
+    assert next(status_lines(status))[0].endswith("are unknown.")
+    assert next(status_lines(status | {"Servers": 1}))[0].startswith("1 server, 0 client agents")

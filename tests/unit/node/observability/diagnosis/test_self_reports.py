@@ -166,3 +166,8 @@ def test_missing_data_is_reported_until_the_server_is_back_with_its_disk(story, 
     actions = (Action(kind, at, "", node, lost_data=kind == "rejoin") for at, (kind, node) in enumerate(steps))
     findings = diagnose(actions=ActionReport(tuple(actions))).findings
     assert any(item.code.id == "data-was-missing" for item in findings) == is_missing
+
+
+def test_the_sidecars_of_an_unresponsive_agent_may_have_old_intentions():
+    (problem,) = diagnose(checks=[Check("c", SERF_HEALTH, status=CRITICAL)]).problems
+    assert "may still run with their last intentions" in problem.text

@@ -427,3 +427,14 @@ def test_an_envoy_that_waits_for_its_application_is_named() -> None:
     assert (reason.cause, reason.text.endswith(output)) == ("app", True)
     assert reason.remedy.startswith("start the application")
     assert _explain({"callees": (waiting, replace(API, id="api-2"))}).cause == "nothing"
+
+
+def test_no_more_than_all_calls_fail() -> None:
+    assert _explain({"pair": meshes.pair("web", "api", 50.0, errors=61.5)}).text.startswith("100 % of the calls")
+
+
+def test_an_injected_fault_is_listed_if_calls_fail() -> None:
+    sidecar = meshes.sidecar("api") | {"Tested": "calls to api are black-holed"}
+    diagnosis = diagnose(meshes.traffic([meshes.pair("web", "api", 50.0, errors=49.0)], [sidecar]))
+    (remark,) = why.explain(diagnosis, Path(source="web", destination="api", callers=(WEB,), callees=(API,))).remarks
+    assert "black-holed" in remark
