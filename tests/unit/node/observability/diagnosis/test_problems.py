@@ -209,7 +209,10 @@ def test_loss_of_quorum_comes_first_and_its_servers_are_not_reported_separately(
     assert one.text == "server s2 is down; the cluster is still available, and needs 2 of 3 servers for quorum"
     assert one.remedy.startswith("on s2: systemctl start lictor-agent;")
     (one,) = found(servers=servers, checks=down[:1], is_local=True)
-    assert one.remedy == "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume"
+    assert one.remedy == (
+        "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume; "
+        "if partitioned: lictor cluster heal"
+    )
 
 
 def test_a_rejection_clears_with_its_cause() -> None:
