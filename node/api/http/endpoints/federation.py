@@ -7,7 +7,11 @@ from aiohttp import web
 from node.api.http.requests.context import OPERATOR_READ, Context, Routes
 from node.api.http.responses.respond import json_response
 from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.operator_rpcs import FederationStatus, GetFederation
+from node.backend.protocol.operator_rpcs import (
+    FederationStatus,
+    GetFederation,
+    LinkStatus,  # noqa: F401 - on Python 3.15, msgspec looks here for the types that `FederationResponse` inherits
+)
 from node.backend.protocol.replication_rpcs import ReplicationStatus, replication_status
 
 routes = Routes("federation", read=OPERATOR_READ)
