@@ -98,7 +98,7 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[EnvoyConfig]:
         methods = _methods(permission)
         http = replace(permission.http, methods=())
         strict_match = _conditions(http, deny=False)
-        loose_match = _conditions(http, deny=True)
+        loose_match = _loose_conditions(http, permission.action)
         if not methods:
             names_head.append(_Step(False, loose_match))
         elif "HEAD" in methods:
@@ -122,7 +122,7 @@ def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | 
             parts = _conditions(permission.http, deny=False)
             steps.append(_Step(True, [*parts, *jwt_rules]))
         if permission.action == DENY or jwt_rules:  # without its JWT, a request does not fall through
-            conditions = _conditions(permission.http, deny=True)
+            conditions = _loose_conditions(permission.http, permission.action)
             lacks_jwt = [] if permission.action == DENY else [negated(all_of(jwt_rules))]
             steps.append(_Step(False, [*conditions, *lacks_jwt]))
             if not conditions:
@@ -157,6 +157,12 @@ def _excluded(steps: list[_Step]) -> list[EnvoyConfig]:
 def headers_used(permissions: Iterable[Permission]) -> set[str]:
     """Return the names of the headers on which a condition depends, in lower case."""
     return {_header_name(match) for permission in permissions for match in permission.http.header}
+
+
+def _loose_conditions(http: HTTPMatch, action: str) -> list[EnvoyConfig]:
+    """Return the conditions that some reading of a request matches. Only a ``deny`` inverts a missing header."""
+    inverted = [] if action == DENY else [item for item in http.header if item.invert and not item.present]
+    return _conditions(http, deny=True) + [_is_true(_header_key(item.name), "present") for item in inverted]
 
 
 def _conditions(http: HTTPMatch, *, deny: bool) -> list[EnvoyConfig]:
