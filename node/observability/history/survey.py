@@ -6,7 +6,6 @@ before the first of them. Any other write that has changed it afterwards is a co
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from collections.abc import Collection
 
@@ -220,7 +219,15 @@ def needles_for(objects: Collection[Identity]) -> list[bytes]:
     names = defaultdict(list)
     for kind, name, _ in objects:
         names[kind].append(name)
-    return [(os.path.commonprefix(group) or kind).encode() for kind, group in names.items()]  # noqa: RUF071
+    return [(_common_prefix(group) or kind).encode() for kind, group in names.items()]
+
+
+def _common_prefix(names: list[str]) -> str:
+    first = min(names)
+    for index, (low, high) in enumerate(zip(first, max(names), strict=False)):
+        if low != high:
+            return first[:index]
+    return first
 
 
 def _may_hide_a_change(store: Store, request: PlanUndo, traces: dict[Identity, Trace], stream: str, gap: Gap) -> bool:

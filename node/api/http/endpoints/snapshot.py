@@ -177,5 +177,8 @@ async def _chunk(request: web.Request) -> bytes:
         return await asyncio.wait_for(request.content.read(256 * 1024), request.app[CONTEXT].options.body_timeout_s)
     except TimeoutError:
         raise body_timeout() from None
-    except ConnectionError:
+    except (ConnectionError, asyncio.CancelledError) as error:
+        # A disconnection also cancels the handler. From Python 3.12 on, the cancellation arrives first.
+        if isinstance(error, asyncio.CancelledError) and request.transport is not None:
+            raise
         raise BadRequest("the client disconnected during the upload; the restore was not applied") from None
