@@ -14,14 +14,14 @@ from cli.errors import AgentDown, NoAgent, NoLeader, Rejected, UserFacingError
 from cli.terminal.flags import Args
 from node.api.client.errors import NoResponse
 from node.host.directory import DATA_DIR, UNIT_RECORDS, HostDirectory
-from node.observability.diagnosis.findings import Finding, Reason
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 
 if TYPE_CHECKING:
     from node.api.client.results import MeshStatus
+    from node.observability.diagnosis.findings import Finding, Reason
 
 WAIT_S = 10.0
-_UNVERIFIED = Reason(
+_UNVERIFIED = (
     "quorum",
     "this agent is cut off, or its servers are down: the token cannot be checked now because no server responds",
     "run lictor status on a server, and check the network between this host and the servers' RPC port",
@@ -56,10 +56,12 @@ def _diagnosis(api: Api) -> MeshStatus:
 
 def missing_leader(api: Api) -> Reason | None:
     """Return why the agent has no leader."""
+    from node.observability.diagnosis.findings import Reason  # a slow import
+
     try:
         status = _diagnosis(api)
     except UserFacingError as error:  # after a restart, an agent cannot even check the anonymous token
-        return _UNVERIFIED if error.reason == TOKEN_UNVERIFIED else None
+        return Reason(*_UNVERIFIED) if error.reason == TOKEN_UNVERIFIED else None
     reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in status["Troubles"])
     return next((reason for reason in reasons if reason.cause == "quorum"), None)
 

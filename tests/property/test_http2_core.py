@@ -188,7 +188,10 @@ def apply(pair: Pair, step: tuple[Any, ...]) -> None:
         gone = at != 0 and (stream is None or stream.closed)
         pair.come(frame(8, 0, at, struct.pack(">L", increment)), lenient=gone and not increment)
     elif what == "settings":
-        pair.come(frame(4, 0, 0, struct.pack(">HL", *rest)))
+        setting, value = rest
+        if setting == 9:  # only the package implements RFC 9218, and rejects other values
+            value %= 2
+        pair.come(frame(4, 0, 0, struct.pack(">HL", setting, value)))
     elif what == "ping":
         pair.come(frame(6, int(rest[0]), 0, b"p" * rest[1]))
     elif what == "goaway":

@@ -22,6 +22,7 @@ from tests.support.consul.differential.product import Product
 from tests.support.consul.differential.sequences import AREAS
 from tests.support.consul.differential.steps import Choices, Step
 from tests.support.consul.differential.watch import Watch
+from tests.support.promises import wait_until
 
 PARAMETERS = {
     "service": "web",
@@ -171,5 +172,7 @@ def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
                 continue
             faults = {watch.step.path: fault for watch in watches if (fault := watch.fault())}
             assert not faults, str(step)
+        leaf = next(watch for watch in watches if "/leaf/" in watch.step.kind)
+        wait_until(lambda: leaf.fault() or bool(leaf.changes), equals=True, what="the renewal after the rotation")
         unchanged = {watch.step.kind for watch in watches} - {watch.step.kind for watch in watches if watch.changes}
         assert unchanged <= NEVER_CHANGED.keys(), f"add writes that change {unchanged - NEVER_CHANGED.keys()}"

@@ -70,6 +70,8 @@ def _entries(story: Story) -> list[Entry]:
 
 def differences(mesh: PairedMesh, story: Story) -> list[str]:
     mesh.configure(_entries(story), dict.fromkeys(INSTANCES, "passing"), story.protocol)
+    if story.fault == "hang":
+        mesh.wait_for_inbound("api", '"0.400s"')
     # An app that closes a shared HTTP/2 connection would fail the other caller's request too.
     with ThreadPoolExecutor(1 if story.fault == "close" else len(PAIRINGS)) as pool:
         problems = list(pool.map(lambda pairing: _problem(mesh, story, pairing), PAIRINGS))

@@ -104,6 +104,13 @@ class PairedMesh:
         self._written = written
         wait_until(self._is_settled, what="the Envoys' update")
 
+    def wait_for_inbound(self, service: str, text: str) -> None:
+        """Wait until a service's Envoys have a text in their configuration. That change cuts their calls."""
+        envoys = [name for name in self.admin_ports if name.startswith(service)]
+        assert envoys
+        wait_until(lambda: all(text in self._admin(envoy, "config_dump") for envoy in envoys), what=text)
+        wait_until(self._is_settled, what="the Envoys' update")
+
     def _admin(self, envoy: str, path: str) -> str:
         with urllib.request.urlopen(
             f"http://127.0.0.1:{self.admin_ports[envoy]}/{path}", timeout=PATIENCE_S
