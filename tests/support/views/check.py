@@ -173,6 +173,7 @@ def status(cluster: Cluster, node: str) -> None:
     output = cluster.run(node, "status -json")
     assert output.code == 0, output
     body = json.loads(output.stdout)
+    assert "Troubles" in body, output
     down = {row["Node"] for row in body["Troubles"] if row["Code"] in ("server-down", "agent-down")}
     assert down == _missing(truth), body["Troubles"]
     own = cluster.get(truth.leader, "agent/self")["Member"]

@@ -244,7 +244,7 @@ def test_status_explains_how_to_resume_dead_and_paused_nodes(
     layout = Layout(tmp_path)
     write_plan(layout, Plan(3, 0, 20000))
     rows = [replace(one, state=PAUSED if one.name == "server-2" else DEAD) for one in Supervisor(layout).status()]
-    monkeypatch.setattr(Supervisor, "status", lambda self: rows)
+    monkeypatch.setattr(Supervisor, "status", lambda self, **options: rows)
     assert main(["cluster", "status", "-dir", str(tmp_path)]) == 1
     printed = capsys.readouterr().err
     assert f"To start the dead nodes: lictor cluster up -dir {tmp_path}" in printed
