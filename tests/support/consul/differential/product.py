@@ -158,11 +158,6 @@ class Product:
         """Try a write after which an entry that could not be deleted depends less on others."""
         if kind == "service-resolver":
             self.send("PUT", "config", {"Kind": kind, "Name": name, "Subsets": {"v1": {}, "v2": {}}})
-        elif kind == "service-router":
-            self.send("PUT", "config", {"Kind": kind, "Name": name})
-        elif kind in ("service-defaults", "proxy-defaults"):
-            fields = {"Protocol": "http"} if kind == "service-defaults" else {"Config": {"protocol": "http"}}
-            self.send("PUT", "config", {"Kind": kind, "Name": name, **fields})
         elif kind == "service-splitter" and (chain := self.send("GET", f"discovery-chain/{name}")).status == 200:
             protocol = chain.body["Chain"]["Protocol"]
             self.send("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": protocol})
