@@ -13,9 +13,8 @@ from node.backend.protocol.operator_rpcs import FinalizeUpgrade
 from node.errors import Refused, Unsupported
 from node.server.backend.feature_level import HOLD_S, FeatureLevel
 from raftstate.model.levels import LEVEL
-from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
-from raftstate.state.levels import HOLD_KEY, remaining_hold_s
+from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from tests.support.api.local_backend import LocalBackend
 from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.promises import PATIENCE_S, eventually
@@ -62,15 +61,15 @@ async def test_a_new_cluster_accepts_new_level_writes_immediately(
         await raised(running)
 
 
-async def test_a_new_clusters_first_session_has_the_current_level(
+async def test_a_new_clusters_first_write_has_the_current_level(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.server.backend.feature_level.CHECK_INTERVAL_S", 3600)
     async with cluster(tmp_path, servers=3) as running:
         leader = await running.leader()
-        assert leader.level.current < LEVEL
-        await leader.backend.apply(c.SessionCreate(Session(id="first", node=leader.node.name)))
         assert leader.level.current == LEVEL
+        first = min(leader.core.store().kv.rows.values(), key=lambda row: row.create_index)
+        assert first.key == KEY
 
 
 async def test_new_level_writes_wait_for_the_last_server_and_name_it(
