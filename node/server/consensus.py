@@ -146,6 +146,11 @@ class ServerConsensus:
         self.discovery.context = context(ALPN_RPC, ALPN_PEER)
         self._use_cluster_id(self.replica.cluster_id)
 
+    def cluster_id(self) -> str:
+        """Return the ID that peers must have. After a forced recovery, it is known before the state is loaded."""
+        recovery = self._storage.recovery
+        return self.replica.cluster_id or (recovery.cluster_id if recovery is not None else "")
+
     def has_caught_up(self) -> bool:
         """Whether this server knows a leader and has applied all that it knows to be committed."""
         if not self.replica.started or self.replica.leader is None:

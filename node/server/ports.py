@@ -37,7 +37,7 @@ class ServerPorts:
             is_banned=hosts.expulsion.is_banned,
             raft_state=core.consensus.monitor.own_state,
             is_restore_pending=self._files.restore_pending.exists,
-            cluster_id=lambda: core.replica.cluster_id,
+            cluster_id=core.consensus.cluster_id,
             joining=self._join_endpoint(),
             renewal_methods=hosts.expired.methods,
             on_connected=hosts.expired.note_use,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from pathlib import Path
 
 import msgspec
@@ -27,6 +28,8 @@ class RememberedMembers:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.value = read_json_file(path, CommittedMembers)
+        self._written = self.value
+        self._writing = threading.Lock()
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -35,13 +38,20 @@ class RememberedMembers:
 
     async def save(self, current: CommittedMembers) -> None:
         """Remember a membership. A read-only directory only causes a warning."""
-        if self.value is not None and self.value == msgspec.structs.replace(current, index=self.value.index):
-            return
-        self.value = current
-        try:
-            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(current) + b"\n")
-        except OSError as error:
-            log.warning("server: cannot save the cluster's members, so list them all in cluster.toml: %s", error)
+        if self.value is None or self.value != msgspec.structs.replace(current, index=self.value.index):
+            self.value = current
+        if self._written is not self.value:
+            await asyncio.to_thread(self._write)
+
+    def _write(self) -> None:
+        """The thread of a cancelled `save` may never run, or may overlap with the next one."""
+        with self._writing:
+            value = self.value
+            try:
+                write_private(self._path, msgspec.json.encode(value) + b"\n")
+            except OSError as error:
+                log.warning("server: cannot save the cluster's members, so list them all in cluster.toml: %s", error)
+            self._written = value
 
 
 def last_known_servers(config: ClusterConfig, node: NodeConfig) -> list[Member]:

@@ -8,6 +8,7 @@ import pytest
 
 from node.backend.protocol import wire
 from node.errors import NoPath, Stopped
+from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import cluster
@@ -57,3 +58,26 @@ async def test_a_stopping_server_does_not_accept_a_link_again(tmp_path: Path) ->
         await eventually(lambda: link.closed)
         with pytest.raises(NoPath):
             await local.federation.connection("dc2")
+
+
+@pytest.mark.slow
+async def test_a_recovered_server_rejects_its_old_cluster_while_it_loads(tmp_path, monkeypatch, caplog) -> None:
+    """A connection that it accepted then would later make it believe that its disk was rolled back."""
+    async with cluster(tmp_path, servers=3) as made:
+        node = (await made.follower()).node
+        await made.stop_server(node.name)
+        await asyncio.to_thread(force_members, made.config, node, parse_peers(node.name, made.config))
+        start, may_load = Replica.start, asyncio.Event()
+
+        async def slow_start(replica: Replica, *members) -> None:
+            await may_load.wait()
+            await start(replica, *members)
+
+        monkeypatch.setattr(Replica, "start", slow_start)
+        starting = asyncio.create_task(made.start_server(node.name))
+        try:
+            await eventually(lambda: "it belongs to cluster" in caplog.text)
+        finally:
+            may_load.set()
+            recovered = await starting
+        (await recovered.backend.apply(KVSet("key", b"1"))).unwrap()
