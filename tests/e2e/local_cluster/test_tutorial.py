@@ -102,7 +102,11 @@ def test_the_tutorial_works_as_it_is_written(shell: Shell, tmp_path: Path) -> No
             assert shell.exit_code == 0, f"$ {command}\n{shell.printed}"
         else:
             timeout_s = PATIENCE_S if command.startswith(READS) else 0
-            as_shown = wait_until(lambda c=command, s=shown: matches(s, shell.type(c)), timeout_s)
-            assert as_shown, f"$ {command}\n{shell.printed}"
+            wait_until(
+                lambda c=command, s=shown: matches(s, shell.type(c)),
+                timeout_s,
+                what=command,
+                explain=lambda: shell.printed,
+            )
     assert [path.name for path in tmp_path.iterdir()] == ["examples"]
     assert shell.type("grep -lE 'python|postgres' /proc/[0-9]*/comm") == "", "nothing keeps running"
