@@ -19,6 +19,8 @@ class Published(NamedTuple):
 
 
 _WRITES = "control_plane.replication"
+_HEADLINE = f"{_WRITES} --limit 240 --kills 0"
+"""Snapshots are rare and costly, so a precise row needs minutes, and a cluster without the other rows' data."""
 _FEATURE = f"{_WRITES} --limit 20 --kills 0 --loads put:16"
 _OVERLOAD = "control_plane.overload --seconds 3"
 _HEAVIEST = "export,wide,filter,watchers,import,delete-tree"
@@ -33,7 +35,15 @@ _PAIRS = "lictor,haproxy,envoy,consul"
 CATALOG = {
     "calibration": Published(1, ["control_plane.calibration"]),
     "everyday": Published(4, ["control_plane.everyday"], "consul"),
-    "replication": Published(3, [f"{_WRITES} --kills 3 --loads put:1,put:64,first:64,register:64"], "etcd"),
+    "replication": Published(
+        6,
+        [
+            f"{_WRITES} --kills 3 --loads put:1,first:64",
+            f"{_HEADLINE} --loads put:64",
+            f"{_HEADLINE} --loads register:64",
+        ],
+        "etcd",
+    ),
     "failover": Published(1.5, ["control_plane.failover --rounds 5"]),
     "hand_over": Published(0.5, ["control_plane.hand_over -rounds 6"]),
     "overload": Published(
