@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from tests.mutation.changes import changed_lines
-from tests.mutation.cores import CORES, expand
+from tests.mutation.cores import CORES, SAFETY_SUBJECTS, expand
 
 IN_PROCESS_LAYERS = ("tests/unit", "tests/integration", "tests/property", "tests/security")
 """The tests of changed lines. Those of other layers run the source in other processes, which have no mutant."""
@@ -30,7 +30,8 @@ def main() -> int:
     parser.add_argument("--tests", nargs="+", metavar="PATH", help="run these instead of the usual tests")
     options = parser.parse_args()
     if options.core is None and options.changed_since is None:
-        commands = ([sys.executable, "-m", "tests.mutation", core, *sys.argv[1:]] for core in CORES)
+        cores = (core for core in CORES if core not in SAFETY_SUBJECTS)
+        commands = ([sys.executable, "-m", "tests.mutation", core, *sys.argv[1:]] for core in cores)
         return max(subprocess.run(command, check=False).returncode for command in commands)
     try:
         from tests.mutation.mutants import mutants_of
