@@ -51,6 +51,7 @@ from raftstate.model.proxy.protocol import service_protocol
 from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.listener_name import is_listener
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import from_fields_of
 
 Lookup = Callable[[str, str], Mapping[str, Any] | NamespacedSchema | None]
@@ -194,6 +195,12 @@ class _Compiler:
             )
         return self._parsed[key]
 
+    def _has_splitter_of(self, name: str, owner: str) -> bool:
+        """Whether a name refers to the ``owner`` of a splitter, perhaps in another spelling."""
+        if name_key(name) != name_key(owner):
+            return False
+        return name == owner or self._lookup(SPLITTER, name) is self._lookup(SPLITTER, owner)
+
     def _protocol_of(self, service: str) -> str:
         return service_protocol(self._entry, service)
 
@@ -273,7 +280,7 @@ class _Compiler:
             response_changes = merge_header_changes(response, part.response_headers)
             self._spend((_length(request_changes) + _length(response_changes)) // 8)
             is_nested = (
-                target_service != service
+                not self._has_splitter_of(target_service, service)
                 and not part.service_subset
                 and self._entry(SPLITTER, target_service) is not None
             )

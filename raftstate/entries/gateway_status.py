@@ -119,15 +119,17 @@ def ingress_rows(gateway: str, entries: Entries, all_services: Iterable[str]) ->
     """Return `services_behind` in the form of Consul's ``/v1/catalog/gateway-services``."""
     kind = API_GATEWAY.name if (API_GATEWAY.name, gateway) in entries else INGRESS
     explicit = {(service, listener.port) for service, listener, _ in services_behind(gateway, entries)}
-    rows = []
+    rows: dict[tuple[str, int], dict[str, Any]] = {}
     for service, listener, hosts in services_behind(gateway, entries, all_services):
-        row = _row(gateway, kind, service) | {"Port": listener.port, "Protocol": listener.protocol}
+        key = service, listener.port  # several routes may lead there
+        row = rows.setdefault(
+            key, _row(gateway, kind, service) | {"Port": listener.port, "Protocol": listener.protocol}
+        )
         if named := [host for host in hosts if kind == INGRESS or host != "*"]:
-            row["Hosts"] = named
-        if (service, listener.port) not in explicit:
+            row["Hosts"] = list(dict.fromkeys((*row.get("Hosts", ()), *named)))
+        if key not in explicit:
             row["FromWildcard"] = True
-        rows.append(row)
-    return rows
+    return list(rows.values())
 
 
 def external_rows(gateway: str, links: Iterable[GatewayLink]) -> list[dict[str, Any]]:

@@ -32,11 +32,8 @@ from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
-from raftstate.state.stored_names import ignores_case
+from raftstate.state.stored_names import NEW_DEFAULTS_KEY, find_entry, ignores_case
 from raftstate.state.table import in_order
-
-NEW_DEFAULTS_KEY = ("config", "mesh", "mesh")
-"""The watch key of the entry that turns new defaults on and off."""
 
 
 def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> bool:
@@ -136,14 +133,7 @@ class StoredEntries:
 
     def row(self, kind: str, name: str) -> ConfigEntry | None:
         """Like `lookup`, for the stored row."""
-        self.watch["config", kind, name] = None
-        table = self._store.config_entries
-        if (row := table.rows.get((kind, name))) is not None:
-            return row
-        if (row := table.rows.get(table.spellings.find_entry((kind, name)))) is None:
-            return None
-        self.watch[NEW_DEFAULTS_KEY] = None
-        return row if ignores_case(self._store) else None
+        return find_entry(self._store, kind, name, self.watch.setdefault)
 
     def with_filter_meaning(self, plan: Plan) -> Plan:
         """Return a plan whose subsets have this cluster's meaning of negated filters."""

@@ -1,6 +1,6 @@
 """Lets any query also watch the tables from which a handler completes its response.
 
-The handler reads those after the query, so its rows are never older than the index.
+The handler reads those after the query. A node's reads never go back in time, so no row is older than the index.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
+from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY
+from raftstate.state.linked_trust import LINKED_TRUST
 from raftstate.state.result import ReadResult
 
 if TYPE_CHECKING:
@@ -25,6 +27,8 @@ TABLES: dict[str, tuple[WatchKey, ...]] = {
     "defaults": (("config-kind", "service-defaults"), ("config-kind", "proxy-defaults")),
     "certificates": (("public-certificates",),),
     "peerings": (("peerings",),),
+    "imports": (LINKED_TRUST,),
+    "exports": (*EXPORT_KEYS, NAMES_KEY),
 }
 
 

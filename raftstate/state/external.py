@@ -18,7 +18,9 @@ from raftstate.model.wire import from_fields_of
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.result import ReadResult
+from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
+from raftstate.state.stored_names import find_entry
 
 KIND = TERMINATING_GATEWAY.name
 
@@ -35,13 +37,14 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     lower_name = name_key(service)
     gateways = {gateway for _, gateway in entries.get(lower_name, ())}
     if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if name_key(gateway) != lower_name]:
-        watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
-        gateways.update(wildcard_gateways if _is_external(store, service) else ())
+        watch += [("service", service)]
+        defaults = find_entry(store, SERVICE_DEFAULTS.name, service, watch.append)
+        gateways.update(wildcard_gateways if _is_external(store, service, defaults) else ())
     # A gateway never links itself.
     return sorted(gateway for gateway in gateways if name_key(gateway) != lower_name), watch
 
 
-def _is_external(store: Store, service: str) -> bool:
+def _is_external(store: Store, service: str, defaults: ConfigEntry | None) -> bool:
     """Whether a service is known and has no mesh endpoint."""
     services = store.services
     if any(name in services.by_destination for name in services.destination_spellings.of(service)):
@@ -49,12 +52,7 @@ def _is_external(store: Store, service: str) -> bool:
     for name in mesh_names(services.spellings.of(service)):
         if any(row.kind == KIND_TYPICAL and row.port for row in services.by_name.get(name, {}).values()):
             return True
-    return _has_destination(store, service)
-
-
-def _has_destination(store: Store, service: str) -> bool:
-    row = store.config_entries.rows.get((SERVICE_DEFAULTS.name, service))
-    return row is not None and stored_destination(row.entry) is not None
+    return defaults is not None and stored_destination(defaults.entry) is not None
 
 
 def services_of(store: Store, gateway: str) -> ReadResult:

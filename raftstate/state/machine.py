@@ -156,8 +156,8 @@ class StateMachine:
             fence_write(step.store, command)
             value = self._handlers[type(command)](step, command)
             track_changes(step, command)
-            track_services(step, command)
             record_choices(step)
+            track_services(step, command)
             return value, None
         except Refused as refused:
             refusal = refused.refusal

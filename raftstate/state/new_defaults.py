@@ -5,10 +5,11 @@ from __future__ import annotations
 from raftstate.model.rows.new_defaults import CREATED_BY_0_7, DELETE_SERVICE_TOKENS, KEY, NEW_DEFAULTS, choices
 from raftstate.state import kv
 from raftstate.state.commands import KVCas, KVSet
-from raftstate.state.config_entries import NEW_DEFAULTS_KEY, StoredEntries
+from raftstate.state.config_entries import StoredEntries
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
+from raftstate.state.stored_names import NEW_DEFAULTS_KEY
 
 
 def record_choices(step: Step) -> None:

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
-from itertools import product
 from typing import Any
 
 from msgspec.structs import replace
@@ -53,6 +52,7 @@ from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
+from raftstate.state.stored_names import NEW_DEFAULTS_KEY, find_entry
 from raftstate.state.table import Group, Table, UndoLog, in_order
 
 ADDRESSES = ("virtual-addresses",)
@@ -87,6 +87,8 @@ def track_services(step: Step, command: Any) -> None:
             affects_all = affects_all or key[1] in _GLOBAL_KINDS
             if key[1] in _SERVICE_KINDS:
                 names.add(key[2])
+            elif key == NEW_DEFAULTS_KEY and levels.level_of(step.store) >= levels.AS_CONSUL_LEVEL:
+                affects_all = True  # entries may now apply to other spellings
     if affects_all:
         update_all(step)
     elif names and levels.level_of(step.store) >= VirtualAddresses.since_level:
@@ -114,7 +116,7 @@ def _update(step: Step, name: str) -> None:
     table = step.store.of(VirtualAddresses)
     old = table.rows.get(name_key(name))
     row = _describe(step.store, name, old)
-    if old is not None and old.name != name:  # entries are case-sensitive, so the first spelling wins
+    if old is not None and old.name != name:  # the first spelling wins
         row = _describe(step.store, old.name, old) or row
     if row is None and old is not None and old.manual_addresses:
         row = MeshService(old.name, "", outside_mesh=True)  # keep what an operator has assigned
@@ -139,7 +141,7 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
     if spellings and name not in spellings:
         name = spellings[0]
     has_endpoints = bool(spellings or gateways_to(store, name)[0])
-    defaults = entries.get(("service-defaults", name))
+    defaults = find_entry(store, "service-defaults", name)
     destination = stored_destination(defaults.entry) if defaults is not None and has_endpoints else None
     # Otherwise its name would resolve to its real addresses when the last sidecar stops, bypassing its intentions.
     is_permissive = defaults is not None and defaults.entry.get("MutualTLSMode") == "permissive"
@@ -147,7 +149,7 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
     if not spellings and old is not None and old.had_sidecars and not is_permissive:
         had_sidecars = any(item in services.by_name for item in services.spellings.of(name))
     is_in_mesh = has_endpoints or had_sidecars
-    if not is_in_mesh and entries.keys().isdisjoint(product(_CHAIN_KINDS, [name])):
+    if not is_in_mesh and not any(find_entry(store, kind, name) for kind in _CHAIN_KINDS):
         return None
     # Clients call a gateway's listeners, not its proxy.
     instances = services.by_name.get(name)
@@ -330,7 +332,7 @@ def _direct_instances(store: Store, service: MeshService, watch: list[WatchKey])
         for row in in_order(services.by_destination.get(service.name, {}))
     }
     apps = {key: services.rows[key] for key in sidecars if key in services.rows}
-    defaults = store.config_entries.rows.get(("service-defaults", service.name))
+    defaults = find_entry(store, "service-defaults", service.name, watch.append)
     if defaults is None or defaults.entry.get("MutualTLSMode") != "permissive":
         taken = {_endpoint(store, app) for app in apps.values()}
         for name in services.spellings.of(service.name):

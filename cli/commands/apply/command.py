@@ -16,6 +16,7 @@ from cli.commands.apply.accounts import Accounts
 from cli.commands.apply.entry_jwt import plan_with_entry_jwts
 from cli.commands.apply.formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply.secrets import changed_secrets
+from cli.commands.apply.spellings import replaced_spellings
 from cli.commands.apply.state import EXPORTED, StoredRows, current_rows, export_rows
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
@@ -64,6 +65,7 @@ def apply(args: Args) -> int:
     existing = current_rows(api, desired, prune=args.boolean("prune"))
     desired.changed_secrets = changed_secrets(api, desired, existing)
     changes = plan_with_entry_jwts(api, desired, existing, prune=args.boolean("prune"))
+    changes = [*changes, *replaced_spellings(api, desired, existing, changes)]
     _reject_conflicts(api, changes, existing)
     if not args.boolean("json"):
         print_changes(changes)
@@ -185,6 +187,7 @@ def _json(change: Change) -> dict[str, Any]:
 def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.entries import combined_problem, stored_kinds
+    from raftstate.entries.any_case import AnyCaseEntries
     from raftstate.entries.permissive import permissive_problem
     from raftstate.entries.plan_limits import size_problem
 
@@ -197,7 +200,9 @@ def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> N
         before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
         datacenter = api.datacenter or api.own_datacenter
         problem = permissive_problem(after, before) or size_problem(after, before, datacenter)
-        if problem := problem or combined_problem(after, before, datacenter):
+        if not problem and combined_problem(after, AnyCaseEntries(before), datacenter):
+            problem = combined_problem(after, before, datacenter)  # if it depends on case, the agent decides
+        if problem:
             raise CliError(problem)
 
 

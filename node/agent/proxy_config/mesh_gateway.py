@@ -27,6 +27,7 @@ from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.mesh_gateway import GatewayCluster, MeshGateway, Route, instance_route, service_route
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import BadFilter
+from raftstate.model.values.name_case import name_key
 
 DIALABLE_POLL_S = 10.0
 DIALABLE_RETRY_S = 1.0
@@ -125,13 +126,14 @@ def _gateways_in(view: View) -> tuple[MeshGateway, ...] | None:
 
 
 def _subsets_by_service(resolvers: Iterable[dict[str, Any]]) -> dict[str, Subsets]:
-    return {
-        entry["Name"].lower(): tuple(
-            (subset.get("Filter") or "", bool(subset.get("OnlyPassing"))) for subset in entry["Subsets"].values()
-        )
-        for entry in resolvers
-        if entry.get("Subsets")
-    }
+    """Resolvers whose names differ only in case select from the same instances."""
+    subsets: dict[str, Subsets] = {}
+    for entry in resolvers:
+        key = name_key(entry["Name"])
+        parts = (entry.get("Subsets") or {}).values()
+        own = ((part.get("Filter") or "", bool(part.get("OnlyPassing"))) for part in parts)
+        subsets[key] = (*subsets.get(key, ()), *own)
+    return subsets
 
 
 _Revoked = frozenset[tuple[str, str, str]]

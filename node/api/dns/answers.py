@@ -191,14 +191,13 @@ class Zone:
         if name.lookup == QUERY:
             question.reply.edns.depends_on_client = True
             instances, service, ttl = await directory.run_prepared_query(name.name, question.client)
-        elif (
-            service := await directory.service_name(name.name, in_mesh=name.lookup in (CONNECT, *GATEWAY_LOOKUPS))
-            or ""
-        ):
+        else:
+            in_mesh = name.lookup in (CONNECT, *GATEWAY_LOOKUPS)
+            service = await directory.service_name(name.name, in_mesh=in_mesh) or ""
+            if not service:
+                return False
             instances = await self._find_instances(directory, name, service)
             ttl = ""
-        else:
-            return False
         if not instances:
             return False
         if question.upstreams is not None and name.lookup not in GATEWAY_LOOKUPS:

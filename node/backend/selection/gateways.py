@@ -35,9 +35,8 @@ async def entries_with_indexes(
     rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
     metadata_keys = ("Kind", "Name", "CreateIndex", "ModifyIndex")
     entries = {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
-    return await as_looked_up(backend, entries), {
-        (row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows
-    }
+    indexes = {(row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows}
+    return await as_looked_up(backend, entries), indexes
 
 
 async def gateways_to(
@@ -47,9 +46,8 @@ async def gateways_to(
     found = {}
     for name in sorted({name for kind, name in entries if kind in kinds}):
         behind = services_behind(name, entries, await wildcard_destinations(backend, datacenter, name, entries))
-        if ports := {
-            listener.port for destination, listener, _ in behind if name_key(destination) == name_key(service)
-        }:
+        ports = {listener.port for destination, listener, _ in behind if name_key(destination) == name_key(service)}
+        if ports:
             found[name] = sorted(ports)
     return found
 

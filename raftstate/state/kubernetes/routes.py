@@ -18,6 +18,7 @@ from raftstate.state.kubernetes.selection import Selection, targets_of
 from raftstate.state.kubernetes.tables import ANY_CHANGE, BY_NODE
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
+from raftstate.state.stored_names import find_entry
 
 _CHAIN_KINDS = (DEFAULTS, ROUTER, SPLITTER, RESOLVER)
 
@@ -49,9 +50,8 @@ def _with_mesh_name(selection: Selection, service: KubernetesService, route: Clu
     name = service.mesh_name
     if selection.service_named(name) is not service:
         return route
-    selection.watch.update(("config", kind, name) for kind in _CHAIN_KINDS)
-    has_entry = any((kind, name) in selection.store.config_entries.rows for kind in _CHAIN_KINDS)
-    if not (has_entry and selection.has_service_routing):
+    entries = [find_entry(selection.store, kind, name, selection.watch.add) for kind in _CHAIN_KINDS]
+    if not (any(entries) and selection.has_service_routing):
         return replace(route, mesh_name=name)
     port = next((item.name for item in service.ports[1:] if item.port == route.port), "")
     return replace(route, mesh_name=name, chain_port=port)

@@ -29,6 +29,7 @@ from raftstate.state.kubernetes.tables import (
 )
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
+from raftstate.state.stored_names import find_entry
 from raftstate.state.table import in_order
 
 R = TypeVar("R", KubernetesService, KubernetesPod)
@@ -188,8 +189,7 @@ class Selection:
 
     def protocol_of(self, pod: KubernetesPod, port_name: str) -> str:
         """Return the protocol that the ``service-defaults`` of a pod's identity set for a port, or ``""``."""
-        self.watch.add(("config", "service-defaults", pod.service))
-        defaults = self.store.config_entries.rows.get(("service-defaults", pod.service))
+        defaults = find_entry(self.store, "service-defaults", pod.service, self.watch.add)
         app = self.app_of(pod)
         if defaults is None or app is None:
             return ""

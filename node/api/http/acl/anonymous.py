@@ -19,7 +19,7 @@ RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 _SERVICE_PATHS = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
 _RESOURCES = {
     ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node", "/v1/mesh/nodes"): ("node",),
-    ("/v1/catalog/services", "/v1/agent/services", "/v1/agent/connect/sidecars", "/v1/config"): ("service",),
+    ("/v1/agent/services", "/v1/agent/connect/sidecars", "/v1/config"): ("service",),
     ("/v1/internal/service-virtual-ips", "/v1/agent/open-calls", "/v1/canaries"): ("service",),
     (
         "/v1/catalog/node", "/v1/catalog/connect/", "/v1/catalog/gateway-services/", "/v1/health/",
@@ -48,6 +48,8 @@ def _restriction(request: web.Request, token: Authorizer) -> str:
         if not is_list or token.allows_below("key", path.removeprefix("/v1/kv/"), READ):
             return ""
         return _restriction_for(token, "key")
+    if path == "/v1/catalog/services":
+        return _restriction_for(token, "service") or _restriction_for(token, "node")
     if prefix := next((item for item in _SERVICE_PATHS if path.startswith(item)), ""):
         return _restriction_for(token, "node") if token.allows("service", path.removeprefix(prefix), READ) else "all"
     return next(

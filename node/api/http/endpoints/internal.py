@@ -121,7 +121,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     unreachable = _unreachable(row for rows in by_service.values() for row in rows)
     summaries = []
     for name, rows in by_service.items():
-        if rows:  # the token may read none of its nodes
+        if rows:  # otherwise the token may read none of its nodes
             summaries.append(_summary(name, rows, unreachable))
         await pause()
     return await list_response(summaries, list, result.headers)

@@ -81,7 +81,8 @@ async def establish(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _read(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> ReadResult:
-    return await read(ctx, request, query, params, rows=False)
+    """Read peerings, with an index that also covers the services in their `_rows`."""
+    return await read(ctx, request, query, params, rows=False, depends_on=("imports", "exports"))
 
 
 async def _rows(ctx: Context, peerings: list[Peering]) -> list[PeeringRow]:
@@ -116,7 +117,7 @@ async def delete_peering(ctx: Context, request: web.Request) -> web.StreamRespon
 @routes.add("GET", "/v1/exported-services", access=_requires("mesh", READ), response=list[ExportedServiceRow])
 async def exported_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The exported services and their consumers, with wildcards resolved."""
-    result = await _read(ctx, request, "exports.list", {})
+    result = await read(ctx, request, "exports.list", rows=False)
     return query_response(result, result.raw)
 
 

@@ -15,10 +15,10 @@ from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import compile_filter
 from raftstate.state import commands as c
 from raftstate.state.canaries import Canaries
-from raftstate.state.config_entries import StoredEntries
 from raftstate.state.families import run_query
 from raftstate.state.levels import has_default
 from raftstate.state.store import Store
+from raftstate.state.stored_names import find_entry
 
 
 class Service:
@@ -31,11 +31,11 @@ class Service:
 
     def entry(self, kind: str) -> Entry:
         """Return the service's entry of a kind; empty if it has none."""
-        row = StoredEntries(self.store).row(kind, self.name)
+        row = find_entry(self.store, kind, self.name)
         return {} if row is None else row.entry
 
     def _index_of(self, kind: str) -> int:
-        row = self.store.config_entries.rows.get((kind, self.name))
+        row = find_entry(self.store, kind, self.name)
         return 0 if row is None else row.modify_index
 
     def edited_entry(self, canary: Canary) -> str:
@@ -73,7 +73,9 @@ class Service:
         """Return a batch that writes entries by kind, and deletes the empty ones. It fails after any other write."""
         changes = []
         for kind, entry in entries.items():
-            command = c.SetConfigEntry(kind, self.name, entry) if entry else c.DeleteConfigEntry(kind, self.name)
+            stored = find_entry(self.store, kind, self.name)
+            name = self.name if stored is None else stored.name
+            command = c.SetConfigEntry(kind, name, entry) if entry else c.DeleteConfigEntry(kind, name)
             changes.append(c.BatchChange(command, self._index_of(kind)))
         return c.Batch(tuple(changes))
 

@@ -6,12 +6,15 @@ from typing import Any
 
 import pytest
 
+from node.agent.proxy_config.mesh_gateway import _subsets_by_service
 from node.backend.selection.proxy_settings import selector
+from node.server.traffic.canary.service import Service
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
 from raftstate.state.levels import AS_CONSUL_LEVEL, required_level
+from raftstate.state.virtual_addresses import VirtualAddresses
 from tests.support.state.log import Log
 
 LEVELS = pytest.mark.parametrize("level", [AS_CONSUL_LEVEL - 1, AS_CONSUL_LEVEL])
@@ -142,3 +145,49 @@ def test_a_subset_negates_each_check_only_with_the_new_default() -> None:
         chain = log.ask("discovery.chain", service="db")
         (target,) = chain.value.targets.values()
         assert (selector(target)(instance), chain.index) == (is_selected, log.index)
+
+
+def test_a_split_to_another_spelling_of_its_own_name_is_not_split_again() -> None:
+    log = Log()
+    splits = [{"Weight": 90, "Service": "DB"}, {"Weight": 10, "Service": "next"}]
+    for command in (opt_in(), defaults("db"), defaults("next")):
+        log.do(command)
+    log.do(c.SetConfigEntry("service-splitter", "db", {"Splits": splits}))
+    plan = log.ask("discovery.chain", service="db").value
+    assert [split.weight for split in plan.nodes[plan.start].splits] == [90, 10]
+
+
+def test_a_virtual_address_follows_an_entry_in_another_spelling() -> None:
+    log = Log()
+    log.node("n1")
+    log.sidecar("n1", "proxy", "DB")
+    direct = c.SetConfigEntry("service-defaults", "db", {"TransparentProxy": {"DialedDirectly": True}})
+    for command, is_direct in ((direct, False), (opt_in(), True), (defaults("Db"), False), (direct, True)):
+        log.do(command)
+        assert log.machine.store.of(VirtualAddresses).rows["db"].dialed_directly == is_direct
+
+
+def test_a_terminating_gateway_serves_a_destination_in_another_spelling() -> None:
+    log = Log()
+    log.node("n1")
+    log.sidecar("n1", "proxy", "out")
+    log.do(c.SetConfigEntry("terminating-gateway", "out", {"Services": [{"Name": "*"}]}))
+    log.do(c.SetConfigEntry("service-defaults", "db", {"Destination": {"Addresses": ["db.test"], "Port": 5432}}))
+    assert len(log.ask("catalog.connect", service="db").value) == 1
+    before = log.ask("catalog.connect", service="DB")
+    assert not before.value
+    assert log.apply(opt_in()).touched & set(before.watch)
+    assert len(log.ask("catalog.connect", service="DB").value) == 1
+
+
+def test_a_canary_rewrites_the_resolver_in_its_stored_spelling() -> None:
+    log = Log()
+    log.do(opt_in())
+    log.do(c.SetConfigEntry("service-resolver", "db", {"ConnectTimeout": "1s"}))
+    log.do(Service(log.machine.store, "DB").batch_for({"service-resolver": {"ConnectTimeout": "2s"}}))
+    assert [row["ConnectTimeout"] for row in log.ask("config.list", kind="service-resolver").value] == ["2s"]
+
+
+def test_a_mesh_gateway_routes_the_subsets_of_twin_resolvers() -> None:
+    resolvers = [{"Name": name, "Subsets": {"own": {"Filter": f"{name} in Service.Tags"}}} for name in ("DB", "db")]
+    assert _subsets_by_service(resolvers) == {"db": (("DB in Service.Tags", False), ("db in Service.Tags", False))}

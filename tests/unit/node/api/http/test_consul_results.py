@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 from pathlib import Path
 from typing import Any
 
+from cli.main import main
 from raftstate.entries.lint import ClusterView, warnings_about
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
@@ -106,3 +109,47 @@ async def test_a_separately_registered_check_follows_its_service(tmp_path: Path)
         await node.put("/v1/agent/service/register", {"ID": "a", "Name": "shop", "Tags": ["v2"]})
         check = (await node.get("/v1/agent/checks"))["up"]
         assert (check["ServiceName"], check["ServiceTags"]) == ("shop", ["v2"])
+
+
+async def test_apply_replaces_another_spelling_only_with_the_new_default(tmp_path: Path) -> None:
+    async def apply(kind: str, name: str, **fields: Any) -> list[str]:
+        file = tmp_path / "entry.json"
+        file.write_text(json.dumps({"Kind": kind, "Name": name, **fields}))
+        assert await asyncio.to_thread(main, ["apply", "-f", str(file), "-http-addr", node.url]) == 0
+        return [row["Name"] for row in await node.get(f"/v1/config/{kind}")]
+
+    async with serving(tmp_path) as node:
+        await apply("service-resolver", "db")
+        assert await apply("service-resolver", "DB") == ["DB", "db"]
+        await opt_in(node, NAMES_IGNORE_CASE)
+        assert await apply("service-resolver", "DB", ConnectTimeout="1s") == ["DB", "db"]
+        await apply("service-defaults", "web")
+        assert await apply("service-defaults", "WEB", Protocol="http") == ["WEB"]
+        assert await apply("service-router", "web") == ["web"]
+
+
+async def test_a_gateway_lists_a_service_once_for_each_port(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        listener = {"Name": "web", "Port": 80, "Protocol": "http"}
+        await put(node, "/v1/config", {"Kind": "service-defaults", "Name": "shop", "Protocol": "http"})
+        await put(node, "/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
+        route = {"Kind": "http-route", "Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": "shop"}]}]}
+        for name in "ab":
+            await put(node, "/v1/config", {**route, "Name": name, "Hostnames": [f"{name}.test"]})
+        rows = await get(node, "/v1/catalog/gateway-services/edge")
+        assert [row["Hosts"] for row in rows] == [["a.test", "b.test"]]
+
+
+async def test_an_anonymous_request_learns_that_nodes_hide_its_services(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/acl/policy", {"Name": "names", "Rules": 'service_prefix "" { policy = "read" }'})
+        await put(node, "/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"Name": "names"}]})
+        async with node.http.get(f"{node.url}/v1/catalog/services") as response:
+            assert response.headers.get("X-Lictor-Results-Restricted") == "all"
+
+
+async def test_the_proxies_of_a_hidden_service_are_an_empty_list(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        token = await token_with(node.backend, 'node_prefix "" { policy = "read" }')
+        for kind in ("connect", "ingress"):
+            assert await get(node, f"/v1/health/{kind}/web", token) == []
