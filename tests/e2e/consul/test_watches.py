@@ -64,14 +64,10 @@ NOT_WATCHED = {
     "event/list": "its index is a hash, as in Consul",
 }
 NEVER_CHANGED = {
-    "acl/token/self": "it has the query of acl/token/{id}",
     "mesh/traffic": "it needs running sidecars",
-    **dict.fromkeys(("canaries", "canary/{service}"), "they need running sidecars"),
-    **dict.fromkeys(("imported-services", "operator/federation/discarded"), "they need a second cluster"),
-    **dict.fromkeys(
-        (f"internal/kubernetes/{name}" for name in ("clusters", "pods/{cluster}", "services")),
-        "they need a Kubernetes cluster",
-    ),
+    "imported-services": "it has a test of its own, with a second cluster",
+    "operator/federation/discarded": "it needs a conflict between datacenters",
+    "internal/kubernetes/pods/{cluster}": "only the agent of a Kubernetes node publishes pods",
 }
 """These are watched, but no write here changes them."""
 
@@ -98,6 +94,7 @@ def setup() -> Iterator[Step]:
     yield put("acl/policy", {"Name": "web"}, "$p0")
     yield put("acl/role", {"Name": "web", "Policies": [{"Name": "web"}]}, "$r0")
     yield put("acl/token", {"Policies": [{"Name": "web"}]}, "$t0")
+    yield put("acl/token/self", saves="$t1", method="GET")
     yield put("acl/auth-method", {"Name": "web", "Type": "jwt", "Config": {"JWTValidationPubKeys": [public_key()]}})
     yield put("acl/binding-rule", {"AuthMethod": "web", "BindType": "service", "BindName": "web"}, "$b0")
 
@@ -133,7 +130,28 @@ def scripted() -> Iterator[Step]:
     yield put("connect/ca/rotate")
     yield put("peering/token", {"PeerName": "web"}, method="POST")
     yield entry("exported-services", "default", Services=[{"Name": "*", "Consumers": [{"Peer": "web"}]}])
+    yield from rollout()
+    yield put("acl/token/$t1", {"Description": "renamed", "Policies": [{"Name": "global-management"}]})
     yield put("catalog/deregister", {"Node": "n1"})
+
+
+def rollout() -> Iterator[Step]:
+    for version in ("v1", "v2"):
+        proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}, "Port": 81}
+        yield register("passing", ID=version, Service="web-proxy", Meta={"version": version}, **proxy)
+    yield put("canary/web", {"To": "version=v2"})
+    yield put("canary/web", {"Action": "abort"}, method="POST")
+
+
+def kubernetes_cluster(lictor: Product) -> Iterator[Step]:
+    """Nobody logs in, so any address and certificate will do."""
+    certificate = lictor.call("GET", "connect/ca/roots")["Roots"][0]["RootCert"]
+    server = {"Host": f"https://{lictor.address}", "CACert": certificate, "ServiceAccountJWT": "a.b.c"}
+    config = {**server, "NodePrefix": "prod-", "Namespaces": {"shop": {}}}
+    yield put("acl/auth-method", {"Name": "k8s-prod", "Type": "kubernetes", "Config": config})
+    yield put("catalog/register", {"Node": "k8s-sync-prod", "Address": "127.1.0.1"})
+    service = {"Cluster": "prod", "Namespace": "shop", "Name": "cart"}
+    yield put("internal/kubernetes/services", {"Cluster": "prod", "Services": [service]})
 
 
 def generated(count: int) -> Iterator[Step]:
@@ -166,7 +184,7 @@ def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
         for step in setup():
             assert lictor.run(step, 0)["status"] == 200, (step, lictor.said)
         watches = [stack.enter_context(closing(Watch(lictor, step))) for step in blocking_requests(lictor)]
-        for step in (*scripted(), *generated(random_steps)):
+        for step in (*scripted(), *kubernetes_cluster(lictor), *generated(random_steps)):
             if lictor.run(step, 0)["status"] != 200:
                 assert step.kind != "scripted", (step, lictor.said)
                 continue
@@ -176,3 +194,21 @@ def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
         wait_until(lambda: leaf.fault() or bool(leaf.changes), equals=True, what="the renewal after the rotation")
         unchanged = {watch.step.kind for watch in watches} - {watch.step.kind for watch in watches if watch.changes}
         assert unchanged <= NEVER_CHANGED.keys(), f"add writes that change {unchanged - NEVER_CHANGED.keys()}"
+
+
+@pytest.mark.slow
+def test_watches_follow_what_a_peer_exports(tmp_path: Path) -> None:
+    with product(tmp_path / "eu") as eu, product(tmp_path / "us") as us:
+        token = eu.call("POST", "peering/token", {"PeerName": "us"})["PeeringToken"]
+        us.call("POST", "peering/establish", {"PeerName": "eu", "PeeringToken": token})
+        watched = ((us, "imported-services"), (us, "peerings"), (us, "peering/eu"), (eu, "peering/us"))
+        for service in ("first-service", "second-service"):
+            indexes = [side.send("GET", path).query_index for side, path in watched]
+            eu.run(register("passing", ID=service, Service=service), 0)
+            eu.run(
+                entry("exported-services", "default", Services=[{"Name": service, "Consumers": [{"Peer": "us"}]}]), 0
+            )
+            for (side, path), index in zip(watched, indexes, strict=True):
+                reply = side.send("GET", f"{path}?index={index}")
+                while service not in str(reply.body):  # a query that does not return raises TimeoutError
+                    reply = side.send("GET", f"{path}?index={reply.query_index}")

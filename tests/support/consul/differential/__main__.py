@@ -18,7 +18,9 @@ def main() -> int:
     parser.add_argument("--start", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=20, help="how many; the odd ones use generated tokens")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED")
-    parser.add_argument("--release", action="store_true", help="list every change since the last release instead")
+    parser.add_argument(
+        "--release", action="store_true", help="compare with the last release; the table is intended.py"
+    )
     parser.add_argument("--shrink", type=float, default=20, metavar="SECONDS", help="the limit for each difference")
     options = parser.parse_args()
     consul = "" if options.release else os.environ.get("CONSUL_PROGRAM", "consul")

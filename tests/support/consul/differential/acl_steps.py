@@ -2,14 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.consul.differential.steps import (
-    AGENT,
-    KEYS,
-    NODES,
-    SERVICES,
-    Choices,
-    Step,
-)
+from tests.support.consul.differential.steps import AGENT, KEYS, NODES, SERVICES, Choices, Step
 
 _NAMES = {
     "key": KEYS,

@@ -5,17 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 from tests.support.api.acl import ROOT
 from tests.support.consul.differential.comparison import Comparison
 from tests.support.consul.differential.deliberate import DELIBERATE
+from tests.support.consul.differential.intended import INTENDED, OPT_INS
 from tests.support.consul.differential.old_consul import ONLY_IN_OLD_CONSUL
 from tests.support.consul.differential.product import Connection, Product
-from tests.support.consul.differential.steps import (
-    AGENT,
-)
+from tests.support.consul.differential.steps import AGENT
 from tests.support.nodes.dev_agent import LICTOR, running
 from tests.support.nodes.released import command, released
 from tests.support.ports import free_ports
@@ -27,15 +27,23 @@ START_S = 600.0
 
 @contextmanager
 def comparison(directory: Path, consul: str = "") -> Iterator[Comparison]:
-    """Compare with a Consul program. Without one, compare with the last release, and accept no difference."""
+    """Compare with a Consul program. Without one, compare an upgraded cluster with the last release."""
     program = [consul] if consul else command(released(), "-m", "cli")
     is_old = bool(consul) and "v1.7." in subprocess.check_output([consul, "version"], text=True)
-    table = DELIBERATE + ONLY_IN_OLD_CONSUL * is_old if consul else ()
-    with (
-        product(directory / "reference", program, is_old=is_old) as reference,
-        product(directory / "lictor", is_old=is_old) as lictor,
-    ):
-        yield Comparison(reference, lictor, table)
+    table = DELIBERATE + ONLY_IN_OLD_CONSUL * is_old if consul else INTENDED
+
+    def start(stack: ExitStack, name: str, program: Sequence[str]) -> Product:
+        stack.close()
+        started = stack.enter_context(product(directory / name, program, is_old=is_old))
+        started.tells_errors_apart = not consul
+        if not consul and program is LICTOR:
+            started.call("PUT", "config", {"Kind": "mesh", "NewDefaults": dict.fromkeys(OPT_INS, False)})
+        return started
+
+    with ExitStack() as reference, ExitStack() as lictor:
+        yield Comparison(
+            partial(start, reference, "reference", program), partial(start, lictor, "lictor", LICTOR), table
+        )
 
 
 @contextmanager
@@ -53,7 +61,7 @@ def product(directory: Path, program: Sequence[str] = LICTOR, *, is_old: bool = 
         "disable_update_check": True,
         "log_level": "err",
     }
-    directory.mkdir()
+    directory.mkdir(exist_ok=True)
     (directory / "agent.json").write_text(json.dumps(config))
     address = f"127.0.0.1:{http}"
     with running(*program, "agent", "-dev", "-config-file", str(directory / "agent.json"), log=directory / "log"):

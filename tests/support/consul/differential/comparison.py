@@ -15,13 +15,12 @@ from typing import Any
 
 from tests.support.consul.differential.difference import Deliberate, Difference
 from tests.support.consul.differential.normal_form import identity
-from tests.support.consul.differential.product import Product
-from tests.support.consul.differential.steps import (
-    Json,
-    Step,
-)
+from tests.support.consul.differential.product import Product, Tangled
+from tests.support.consul.differential.steps import Json, Step
 from tests.support.consul.differential.watch import Watch
 
+Start = Callable[[], Product]
+"""Starts an empty agent, in place of the previous one."""
 WATCHES_MAX = 5
 LAGS_S = (0.02, 0.1, 0.5)
 """DNS, cached reads and the catalog's copy of an agent's services may lag, so they are read after each pause."""
@@ -61,9 +60,11 @@ def _how(expected: Any, actual: Any) -> str:
 
 
 class Comparison:
-    def __init__(self, reference: Product, lictor: Product, table: Sequence[Deliberate]) -> None:
-        self.reference = reference
-        self.lictor = lictor
+    def __init__(self, new_reference: Start, new_lictor: Start, table: Sequence[Deliberate]) -> None:
+        self._new_reference = new_reference
+        self._new_lictor = new_lictor
+        self.reference = new_reference()
+        self.lictor = new_lictor()
         self.counts = Counter[str]()
         """Steps, erasures, and the uses of each row of the table."""
         self._table = table
@@ -85,15 +86,25 @@ class Comparison:
     def _erase(self) -> None:
         self._close_watches()
         self._done = [step for step in self._done if step.method == "GRANT"]
-        self.reference.erase()
-        self.lictor.erase()
+        self.reference = self._erased(self.reference, self._new_reference)
+        self.lictor = self._erased(self.lictor, self._new_lictor)
+
+    def _erased(self, product: Product, start: Start) -> Product:
+        try:
+            product.erase()
+        except Tangled:
+            self.counts["restarts of Lictor" if product is self.lictor else "restarts of the reference"] += 1
+            product = start()
+            for grant in self._done:
+                product.run(grant, 0)
+        return product
 
     def _close_watches(self) -> None:
         while self._watches:
             self._watches.pop().close()
 
     def _run(self, step: Step) -> list[Difference]:
-        self._done.append(step)
+        self._done.append(step._replace(has_failed=False))
         self.counts["steps"] += 1
         if step.method == "GRANT":
             self._close_watches()  # an index does not cover the token's permissions
@@ -109,6 +120,8 @@ class Comparison:
 
     def _write(self, step: Step) -> list[Difference]:
         found = self._responses(step)
+        if not step.then and all(side.said.startswith(("4", "5")) for side in (self.reference, self.lictor)):
+            self._done[-1] = step._replace(has_failed=True)
         if not found and self.lictor.said.startswith("403"):
             return []  # the state is compared after the next write
         faults = list(self._watch_faults())
@@ -134,7 +147,7 @@ class Comparison:
     def _differences(self, step: Step, expected: Json, actual: Json) -> list[Difference]:
         found = []
         for place, first, second in mismatches(expected, actual):
-            if "->" in place and self.lictor.said:
+            if ("->" in place or place.startswith(".code")) and self.lictor.said:
                 first = self.reference.said
                 second = self.lictor.said
             found.append(Difference(f"{step.kind}: {place}", first, second, tuple(self._done)))

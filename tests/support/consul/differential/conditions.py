@@ -13,10 +13,15 @@ def has(*texts: str) -> Callable[[Difference], bool]:
     return lambda difference: any(text in _text(difference) for text in texts)
 
 
+def asks(*texts: str) -> Callable[[Difference], bool]:
+    return lambda difference: any(text in difference.steps[-1].path for text in texts)
+
+
 def _text(difference: Difference) -> str:
-    """Return the writes, and the last step."""
+    """Return the accepted writes, and the last step."""
     *earlier, last = difference.steps
-    return "\n".join(map(str, (*(step for step in earlier if not step.is_read and step.method != "GRANT"), last)))
+    writes = [step for step in earlier if not (step.is_read or step.has_failed or step.method == "GRANT")]
+    return "\n".join(map(str, (*writes, last)))
 
 
 def _mixes(difference: Difference, names: Iterable[str]) -> bool:
@@ -26,6 +31,10 @@ def _mixes(difference: Difference, names: Iterable[str]) -> bool:
 
 def is_limited(difference: Difference) -> bool:
     return difference.steps[-1].is_limited
+
+
+def mixes_spellings(difference: Difference) -> bool:
+    return _mixes(difference, (*SERVICES, *NODES, AGENT))
 
 
 def mixes_service_spellings(difference: Difference) -> bool:

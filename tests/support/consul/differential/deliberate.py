@@ -157,6 +157,10 @@ DELIBERATE = (
         r"^(catalog/gateway-services|health/ingress)/: \.(body|header) (missing|extra)",
         when.has('"Name": "*"'),
     ),
+    Deliberate(
+        "`health/ingress` also lists API gateways, and ignores `?tag`. With a tag, Consul lists the service itself.",
+        "Both kinds of gateway lead to the service.",
+    ),
     # Keys and sessions
     Deliberate(
         "`LockIndex` counts acquisitions. Consul resets it on a plain write, which then counts as a change.",
@@ -216,6 +220,13 @@ DELIBERATE = (
         when.has("intentions/exact", "service-intentions"),
     ),
     # ACLs
+    Deliberate(
+        "`health/connect` and `health/ingress` return an empty list if the token may not read the service. Consul "
+        "returns 403.",
+        "The other lists are empty too, and so were these in earlier releases of both products.",
+        r"^health/(connect|ingress)/: denied -> 200.*\| 200 \[\]$",
+        when.is_limited,
+    ),
     Deliberate(
         "A transaction fails if the token may not read one of its objects. Consul omits that result.",
         "A missing result would shift the positions of the others.",
@@ -280,6 +291,11 @@ DELIBERATE = (
         "requires `mesh:write`.",
         "Existing registrations keep working. That token can already get the service's certificate, and run any "
         "proxy with it.",
+    ),
+    Deliberate(
+        "If an agent's own token has expired, its node gets a warning check, and DNS returns NXDOMAIN instead of "
+        "SERVFAIL.",
+        "The check names the cause, and resolvers retry after SERVFAIL.",
     ),
     # DNS
     Deliberate(

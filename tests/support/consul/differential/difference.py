@@ -6,10 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.support.consul.differential.steps import (
-    SERVICES,
-    Step,
-)
+from tests.support.consul.differential.steps import SERVICES, Step
 
 
 class Difference(NamedTuple):

@@ -4,13 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from tests.support.consul.differential.steps import (
-    CHECKS,
-    KEYS,
-    Choices,
-    Json,
-    Step,
-)
+from tests.support.consul.differential.steps import CHECKS, KEYS, Choices, Json, Step
 
 PREFIXES = ("", "a", "a/", "a/b", "b")
 

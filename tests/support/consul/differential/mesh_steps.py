@@ -5,14 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tests.support.consul.differential.catalog_steps import node_body
-from tests.support.consul.differential.steps import (
-    KINDS,
-    NEW_KINDS,
-    STATUSES,
-    Choices,
-    Json,
-    Step,
-)
+from tests.support.consul.differential.steps import KINDS, NEW_KINDS, STATUSES, Choices, Json, Step
 
 
 def _target(draw: Choices) -> Json:

@@ -6,10 +6,7 @@ import re
 from functools import cache
 from typing import Any
 
-from tests.support.consul.differential.steps import (
-    SERVICES,
-    Json,
-)
+from tests.support.consul.differential.steps import SERVICES, Json
 
 _OWN = re.compile(
     r"Hash$|^(Created|Updated)At$|^Legacy|^(consul|lictor)(-|$)|^(lan|wan)(_ipv[46])?$|^Reason$|^Namespace$"

@@ -7,6 +7,11 @@ from tests.support.consul.differential.difference import Deliberate
 
 ONLY_IN_OLD_CONSUL = (
     Deliberate(
+        "A transaction that writes a key's current value returns its stored `ModifyIndex`.",
+        "`kvsSetTxn` returned an index that it did not store.",
+        r"^txn[^:]*: \.body\.Results\.KV\.ModifyIndex differs",
+    ),
+    Deliberate(
         "A transaction fails if a service or check lacks its node or service.",
         "`txnService` returns the error, which 1.7 dropped.",
         r"^txn[^:]*: 200 -> refused.*Missing (node|service) registration",

@@ -13,18 +13,17 @@ from dnslib import QTYPE, DNSRecord
 from node.waiting import polls
 from tests.support.api.acl import ROOT
 from tests.support.consul.differential.normal_form import NormalForm
-from tests.support.consul.differential.steps import (
-    AGENT,
-    KINDS,
-    NEW_KINDS,
-    NO_SUCH_ID,
-    Json,
-    Step,
-)
-from tests.support.promises import PATIENCE_S
+from tests.support.consul.differential.steps import AGENT, KINDS, NEW_KINDS, NO_SUCH_ID, Json, Step
+from tests.support.promises import PATIENCE_S, wait_until
 
 EXPIRY_WAIT_S = 10.0
+TOKEN_TTL_S = 60
+"""The shortest that the products accept. So one token expires for each agent, not for each sequence."""
 _WRITTEN_BY = {"keys": "^kv|^txn", "sessions": "^session", "queries": "^query"}
+
+
+class Tangled(Exception):
+    """The remaining entries need each other, so none can be deleted."""
 
 
 class Reply(NamedTuple):
@@ -58,6 +57,8 @@ class Product:
         self.address = address
         self.is_old = is_old
         """Whether the comparison is with Consul 1.7."""
+        self.tells_errors_apart = False
+        """Whether an error's outcome has its exact status."""
         self.said = ""
         """The last step's status and text."""
         self._dns_port = dns_port
@@ -71,6 +72,9 @@ class Product:
         self._policies = {name: self.call("PUT", "acl/policy", {"Name": name})["ID"] for name in ("token", "role")}
         self._role = self.call("PUT", "acl/role", {"Name": "role"})["ID"]
         self._token = self.call("PUT", "acl/token", {})
+        expiring = {"Policies": [{"Name": "global-management"}], "ExpirationTTL": f"{TOKEN_TTL_S}s"}
+        self._expiring: str = self.call("PUT", "acl/token", expiring)["SecretID"]
+        assert not self._has_expired()
         self._clone = ""
         self._rules: dict[str, str] = {}
         self._grants = 0
@@ -89,7 +93,13 @@ class Product:
         assert reply.status in (200, 404), (self.address, path, body, reply.body)
         return reply.body if reply.status == 200 and reply.body else []
 
+    def _has_expired(self) -> bool:
+        return self.send("GET", "acl/policies", token=self._expiring).status == 403
+
     def token_for(self, step: Step) -> str:
+        if step.is_expired:
+            wait_until(self._has_expired, TOKEN_TTL_S + EXPIRY_WAIT_S, what="the expiry of a token")
+            return self._expiring
         if not step.is_limited:
             return ROOT
         if not step.path.startswith("agent/connect"):
@@ -144,23 +154,13 @@ class Product:
                 self.send("PUT", "catalog/deregister", {"Node": AGENT, **part})
 
     def _erase_entries(self) -> None:
-        """An entry cannot go while another needs it, so this takes several rounds."""
-        for _ in range(8):
-            entries = [(kind, entry["Name"]) for kind in self._kinds for entry in self.call("GET", "config/" + kind)]
-            entries = [key for key in entries if self.send("DELETE", "config/" + "/".join(key)).status != 200]
-            if not entries:
-                return
-            for kind, name in entries:
-                self._untangle(kind, name)
-        raise AssertionError(f"{self.address} cannot delete {entries}")
-
-    def _untangle(self, kind: str, name: str) -> None:
-        """Try a write after which an entry that could not be deleted depends less on others."""
-        if kind == "service-resolver":
-            self.send("PUT", "config", {"Kind": kind, "Name": name, "Subsets": {"v1": {}, "v2": {}}})
-        elif kind == "service-splitter" and (chain := self.send("GET", f"discovery-chain/{name}")).status == 200:
-            protocol = chain.body["Chain"]["Protocol"]
-            self.send("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": protocol})
+        """An entry cannot go while another needs it, so this takes several rounds. Raises Tangled."""
+        entries = [(kind, entry["Name"]) for kind in self._kinds for entry in self.call("GET", "config/" + kind)]
+        while entries:
+            left = [key for key in entries if self.send("DELETE", "config/" + "/".join(key)).status != 200]
+            if left == entries:
+                raise Tangled(f"{self.address} cannot delete {entries}")
+            entries = left
 
     def _external_nodes(self) -> list[str]:
         return [row["Node"] for row in self.call("GET", "catalog/nodes") if row["Node"] != AGENT]
@@ -203,10 +203,11 @@ class Product:
         if status == 200 and step.saves:
             self._ids[step.saves] = body.get("AccessorID") or body["ID"]
             self._form.labels[self._ids[step.saves]] = f"{step.saves} of step {self._form.step}"
+        code = {"code": status} if self.tells_errors_apart else {}
         if status == 403 or (status >= 400 and "Permission denied" in self.said):
-            return {"status": "denied"}
+            return {"status": "denied", **code}
         if status >= 400 and (isinstance(body, str) or step.path == "txn"):
-            return {"status": "absent" if status == 404 and step.method == "GET" else "refused"}
+            return {"status": "absent" if status == 404 and step.method == "GET" else "refused", **code}
         if step.kind.startswith("verdict"):
             return {"status": status}
         is_ordered = not re.match(r"session|query|agent|catalog/services|connect/intentions($|\?)", step.path)

@@ -16,11 +16,7 @@ from tests.support.consul.differential.catalog_steps import (
 )
 from tests.support.consul.differential.key_steps import expiry, kv_read, kv_txn, kv_write, session
 from tests.support.consul.differential.mesh_steps import chain, entry, gateway, intention
-from tests.support.consul.differential.steps import (
-    Choices,
-    Step,
-    with_parameter,
-)
+from tests.support.consul.differential.steps import Choices, Step, with_parameter
 
 AREAS: dict[str, tuple[Callable[[Choices], Step], ...]] = {
     "kv": (kv_write, kv_write, kv_read, kv_txn, session),
@@ -34,6 +30,8 @@ AREAS: dict[str, tuple[Callable[[Choices], Step], ...]] = {
     "intentions": (intention,),
     "gateways": (gateway, gateway, gateway, catalog_write, entry),
 }
+EXPIRY_EVERY = 23
+"""One in so many sequences ends with an expired token, for which it may wait a minute."""
 
 
 def sequence(seed: int, *, is_old: bool) -> list[Step]:
@@ -54,6 +52,8 @@ def sequence(seed: int, *, is_old: bool) -> list[Step]:
         steps = [grant(draw, "token"), grant(draw, "role"), *fixtures, *steps]
     if area == "sessions":
         steps.insert(draw.randrange(len(steps)), expiry(draw))
+    if seed % EXPIRY_EVERY == EXPIRY_EVERY - 1:
+        steps += [step._replace(is_expired=True) for step in some_steps(30) if step.method != "DNS"]
     return steps
 
 

@@ -35,6 +35,10 @@ class Step(NamedTuple):
     saves: str = ""
     is_limited: bool = False
     """Whether it uses the generated token."""
+    is_expired: bool = False
+    """Whether it uses a management token that has expired."""
+    has_failed: bool = False
+    """Set afterwards, if both products have rejected it."""
     until: str = ""
     """It is repeated until the response matches this pattern."""
     then: tuple[Step, ...] = ()
@@ -46,7 +50,8 @@ class Step(NamedTuple):
 
     def __str__(self) -> str:
         body = "" if self.body is None else json.dumps(self.body)
-        return " ".join(filter(None, ("limited" * self.is_limited, self.method, self.path, body, self.saves)))
+        token = "expired" if self.is_expired else "limited" * self.is_limited
+        return " ".join(filter(None, (token, self.method, self.path, body, self.saves)))
 
 
 class Choices(random.Random):

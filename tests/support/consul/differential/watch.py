@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from tests.support.consul.differential.product import Connection, Product, Reply
-from tests.support.consul.differential.steps import (
-    Step,
-    with_parameter,
-)
+from tests.support.consul.differential.steps import Step, with_parameter
 
 WAKE_S = 10.0
 
