@@ -432,6 +432,8 @@ class Http1Connection(RequestReader):
         if self._should_discard(head.status):
             return False
         exchange.status = head.status
+        if not self._request_sent and self._closes_after_early(head):
+            server.keep_client = False
         if exchange.timeouts is not None:
             exchange.timeouts.response_started()
         if self._pipeline.edits_responses:
@@ -439,6 +441,20 @@ class Http1Connection(RequestReader):
             if exchange.response_transform is not None:
                 TransformedResponse(self, exchange.response_transform).start(server, head)
         return True
+
+    def _closes_after_early(self, head: Http1Response) -> bool:
+        """Whether a response announces the end of the connection, because it will likely end before its request.
+
+        A client that has sent everything could otherwise reuse the connection while it closes. A success may stream
+        beside the upload, and a login such as NTLM needs its connection, so both keep the chance to outlast it.
+        """
+        message = self._active
+        if message is None or message.head is None or message.complete:
+            return False
+        if head.length == 0 or head.status == 204:
+            return True
+        is_login = self._connection_auth or message.head.connection_auth or requests_connection_auth(head)
+        return head.status >= 300 and not is_login
 
     def client_is_full(self) -> bool:
         """Whether the client is applying backpressure."""

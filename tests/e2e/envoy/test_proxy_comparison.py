@@ -87,7 +87,7 @@ def test_the_rules_that_the_proxies_have_read_differently(mesh: PairedMesh) -> N
 @pytest.mark.parametrize(
     "story",
     [
-        pytest.param(Story("burst", "http", "failover", "early", 3), marks=pytest.mark.slow),  # see TESTING.md
+        Story("burst", "http", "failover", "early", 3),
         Story("burst", "http", "ring_hash", "500", 4),
         Story("retry", "http", "ring_hash", "503", 1, "5xx"),
         Story("outage", "http", "failover", "hang", CALLS_TO_LEAVE),

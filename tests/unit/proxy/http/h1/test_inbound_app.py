@@ -6,6 +6,7 @@ import asyncio
 import json
 import socket
 import struct
+from contextlib import closing
 
 import pytest
 
@@ -216,16 +217,46 @@ async def test_a_half_closed_client_still_gets_its_responses() -> None:
         assert r.app.connections == 1
 
 
-async def test_an_early_response_ends_the_upload() -> None:
+@pytest.mark.parametrize("login", [b"", b"Authorization: NTLM abcd\r\n"])
+async def test_an_early_response_ends_the_upload(login: bytes) -> None:
     async def too_large(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 0\r\n\r\n")
 
     async with rig(App(answer=too_large, read_body=False)) as r:
         reader, writer = await r.connect()
-        writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\nabc")
-        assert b" 413 " in await reader.read()
+        writer.write(b"POST / HTTP/1.1\r\nHost: a\r\n%sContent-Length: 1000000\r\n\r\nabc" % login)
+        response = await reader.read()
         writer.close()
+        assert b" 413 " in response
+        assert b"connection: close" in response, "a client that has sent everything would reuse the connection"
         await eventually(lambda: not r.http.connections)
+
+
+@pytest.mark.parametrize(
+    ("response", "is_kept"),
+    [
+        (b"401 -\r\nwww-authenticate: Basic", False),
+        (b"200 -", True),
+        (b"401 -\r\nwww-authenticate: NTLM", True),
+    ],
+)
+async def test_a_rejection_announces_the_close_but_a_stream_or_a_login_continues(
+    response: bytes, is_kept: bool
+) -> None:
+    async def echo(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 %s\r\ncontent-length: 4\r\n\r\n" % response)
+        writer.write(await reader.readexactly(4))
+
+    async with rig(App(answer=echo, read_body=False)) as r:
+        reader, writer = await r.connect()
+        with closing(writer):
+            for _ in range(2 if is_kept else 1):
+                writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nab")
+                assert (b"connection: close" not in await reader.readuntil(b"\r\n\r\n")) is is_kept
+                writer.write(b"cd")
+                assert await reader.readexactly(4) == b"abcd"
+            assert is_kept or await reader.read() == b""
+        assert r.app.connections == 1
 
 
 async def test_a_client_that_reads_only_after_its_upload_gets_an_early_response() -> None:
