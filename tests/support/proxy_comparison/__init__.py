@@ -2,4 +2,5 @@
 
 `scenario` generates them, `model` says what the manual promises, `mesh` and `wire` run them, and `compare` judges.
 `faults` does the same for instances that fail. `excuses` recognizes the deliberate differences.
+`releases` compares each pairing with the last release, and `intended` lists what may have changed.
 """

@@ -3,7 +3,7 @@
 python -m tests.support.proxy_comparison --seeds 500           # new seeds
 python -m tests.support.proxy_comparison --only 7 12 -v        # these seeds, with their entries
 python -m tests.support.proxy_comparison --release instead     # the last release's proxies
-python -m tests.support.proxy_comparison --release beside      # what has changed since the last release
+python -m tests.support.proxy_comparison --release beside      # unintended changes since the last release
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from tests.support.nodes.released import command, released
 from tests.support.plugins.isolation import isolate
 from tests.support.proxy_comparison.compare import Comparison
 from tests.support.proxy_comparison.mesh import paired_mesh
+from tests.support.proxy_comparison.releases import ReleaseComparison
 from tests.support.proxy_comparison.scenario import Scenario, protocol_of
 
 
@@ -47,7 +48,8 @@ def main() -> int:
         meshes = [
             paired_mesh(home / str(n), item, default_allow=args.default_allow) for n, item in enumerate(programs)
         ]
-        comparison = Comparison(*map(stack.enter_context, meshes))
+        kind = ReleaseComparison if args.release == "beside" else Comparison
+        comparison = kind(*map(stack.enter_context, meshes))
         for done, seed in enumerate(seeds, 1):
             if args.verbose:
                 print(*map(json.dumps, Scenario(seed).entries), Scenario(seed).health, sep="\n")

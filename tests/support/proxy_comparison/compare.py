@@ -20,32 +20,33 @@ from tests.support.proxy_comparison.wire import Headers, Outcome, Request, body_
 CONCURRENT_REQUESTS = 4
 REPETITIONS_MAX = 60
 """Splitters are random, so a request is repeated until each pairing has shown the outcomes of all others."""
+_WITHOUT_OBSTACLE = ("nothing", "route", "errors")
+"""What ``why`` may say of an allowed request. The errors are those of other requests."""
 
 
 class Comparison:
-    def __init__(self, mesh: PairedMesh, previous: PairedMesh | None = None) -> None:
-        """``previous`` runs another release, whose outcomes must be the same too."""
+    def __init__(self, mesh: PairedMesh) -> None:
         self._mesh = mesh
-        self._meshes = {"": mesh} if previous is None else {"": mesh, "previous ": previous}
         self.counts = Counter[str]()
         """How often each case has occurred."""
 
     def differences(self, seed: int) -> list[str]:
         """Return a seed's differences. Each must show twice, because proxies apply a write at different times."""
         if seed % 5 == 4 and protocol_of(seed) != "tcp":
-            story = faults.generate(seed)
-            self.counts[f"faults: {story.kind}"] += 1
-            return [
-                label + text
-                for label, mesh in self._meshes.items()
-                for text in faults.differences(mesh, story) and faults.differences(mesh, story)
-            ]
+            return self.differences_after(faults.generate(seed))
         return self.differences_in(Scenario(seed))
+
+    def differences_after(self, story: faults.Story) -> list[str]:
+        self.counts[f"faults: {story.kind}"] += 1
+        first = faults.differences(self._mesh, story)
+        second = first and faults.differences(self._mesh, story)
+        if first and not second:
+            self.counts[f"differed only once: {first[0]}"] += 1
+        return second
 
     def differences_in(self, scenario: Scenario) -> list[str]:
         model = Model(scenario, default_allow=self._mesh.default_allow)
-        for mesh in self._meshes.values():
-            mesh.configure(scenario.entries, scenario.health, scenario.protocol)
+        self._mesh.configure(scenario.entries, scenario.health, scenario.protocol)
         with ThreadPoolExecutor(CONCURRENT_REQUESTS) as pool:
             answers = pool.submit(list[str], self._ask_commands(scenario, model))
             texts = pool.map(partial(self._compare, scenario, model), scenario.requests)
@@ -53,7 +54,7 @@ class Comparison:
         found = answers.result()
         for request in suspects:
             if text := self._compare(scenario, model, request):
-                found.append(re.sub(r"([\w.-]{20})[\w.-]{50,}", r"\1…", f"{request}\n    {text}"))
+                found.append(described(request, text))
             else:
                 self.counts["requests that differed only once"] += 1
         return found
@@ -61,30 +62,30 @@ class Comparison:
     def _compare(self, scenario: Scenario, model: Model, request: Request) -> str:
         fates = model.fates(request)
         self.counts["allowed requests" if fates[0].is_allowed else "denied requests"] += 1
-        seen = {key: set[Outcome]() for key in product(self._meshes, pairings_of(request))}
+        seen = {pairing: set[Outcome]() for pairing in pairings_of(request)}
         pending = list(seen)
         anonymous = request._replace(headers=_without_token(request.headers))
         needs_token = not any(fate.is_allowed for fate in model.fates(anonymous))
         for _ in range(REPETITIONS_MAX if len(fates) > 1 else 1):
-            for label, pairing in pending:
-                outcome = self._meshes[label].call(pairing, request)
+            for pairing in pending:
+                outcome = self._mesh.call(pairing, request)
                 if row := excuse(model, request, pairing, outcome):
                     self.counts[f"excused: {row.name}"] += 1
-                    del seen[label, pairing]
+                    del seen[pairing]
                     continue
                 is_guarded = outcome == Outcome(400) and model.may_reject_rewrite(request)
-                if not (label or is_guarded or any(_fulfills(outcome, fate, scenario.protocol) for fate in fates)):
+                if not (is_guarded or any(_fulfills(outcome, fate, scenario.protocol) for fate in fates)):
                     expected = [(fate.instance, fate.is_allowed, fate.request.target) for fate in fates]
                     return f"{pairing} got {outcome[:4]}, but the manual says {expected}"
                 if scenario.uses_jwt and outcome == Outcome(401):  # `Difference.JWT_STATUS`
                     outcome = Outcome(403)
                 if not needs_token:  # `Difference.UNNEEDED_JWT`
                     outcome = outcome._replace(request_headers=_without_token(outcome.request_headers))
-                seen[label, pairing].add(outcome)
+                seen[pairing].add(outcome)
             everything = set[Outcome]().union(*seen.values())
             if not (pending := [key for key, outcomes in seen.items() if outcomes != everything]):
                 return ""
-        return _first_difference({f"{label}{pairing}": outcomes for (label, pairing), outcomes in seen.items()})
+        return first_difference({str(pairing): outcomes for pairing, outcomes in seen.items()})
 
     def _ask_commands(self, scenario: Scenario, model: Model) -> Iterator[str]:
         """Ask what ``intentions check`` and ``why`` print."""
@@ -108,9 +109,14 @@ class Comparison:
             question = {"source": request.caller, "destination": f"{request.upstream}-{kind}"}
             question |= {"method": request.method, "path": request.target}
             why = api.mesh.why(question).fetch()
-            self.counts[f"why: {why['Cause'] or 'nothing'}"] += 1
-            if verdicts != {why["Cause"] != "denied"}:
+            self.counts[f"why: {why['Cause']}"] += 1
+            if why["Cause"] not in (_WITHOUT_OBSTACLE if verdicts == {True} else ("denied",)):
                 yield f"why {question}: {why['Cause']}: {why['Text']}"
+
+
+def described(request: Request, text: str) -> str:
+    """Return a difference for the report, with long tokens shortened."""
+    return re.sub(r"([\w.-]{20})[\w.-]{50,}", r"\1…", f"{request}\n    {text}")
 
 
 def _without_token(headers: Headers) -> Headers:
@@ -130,7 +136,7 @@ def _fulfills(outcome: Outcome, fate: Fate, protocol: str) -> bool:
     )
 
 
-def _first_difference(seen: Mapping[str, set[Outcome]]) -> str:
+def first_difference(seen: Mapping[str, set[Outcome]]) -> str:
     for field in Outcome._fields:
         sides: dict[str, list[str]] = {}
         for name, outcomes in seen.items():

@@ -69,13 +69,18 @@ def _entries(story: Story) -> list[Entry]:
 
 
 def differences(mesh: PairedMesh, story: Story) -> list[str]:
+    return [f"{story}: {pairing}: {text}" for pairing, text in problems(mesh, story).items()]
+
+
+def problems(mesh: PairedMesh, story: Story) -> dict[Pairing, str]:
+    """Return what went wrong in each pairing that does not follow the manual."""
     mesh.configure(_entries(story), dict.fromkeys(INSTANCES, "passing"), story.protocol)
     if story.fault == "hang":
         mesh.wait_for_inbound("api", '"0.400s"')
     # An app that closes a shared HTTP/2 connection would fail the other caller's request too.
     with ThreadPoolExecutor(1 if story.fault == "close" else len(PAIRINGS)) as pool:
-        problems = list(pool.map(lambda pairing: _problem(mesh, story, pairing), PAIRINGS))
-    return [f"{story}: {pairing}: {text}" for pairing, text in zip(PAIRINGS, problems, strict=True) if text]
+        texts = list(pool.map(lambda pairing: _problem(mesh, story, pairing), PAIRINGS))
+    return {pairing: text for pairing, text in zip(PAIRINGS, texts, strict=True) if text}
 
 
 def _problem(mesh: PairedMesh, story: Story, pairing: Pairing) -> str:

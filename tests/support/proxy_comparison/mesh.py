@@ -10,8 +10,9 @@ import json
 import re
 import urllib.request
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.server import ThreadingHTTPServer
 from itertools import product
 from pathlib import Path
@@ -29,6 +30,7 @@ from tests.support.proxy_comparison.scenario import CALLERS, GATEWAY, INSTANCES,
 BUILTIN = "builtin"
 ENVOY = "envoy"
 KINDS = (BUILTIN, ENVOY)
+MARK_S = 10_000
 
 
 class Pairing(NamedTuple):
@@ -52,20 +54,21 @@ class PairedMesh:
         self.api = Api(address)
         self.default_allow = default_allow
         keys = list(product((*CALLERS, GATEWAY), UPSTREAMS, PAIRINGS))
-        self._ports = dict(zip(keys, free_ports(len(keys)), strict=True))
+        self.ports = dict(zip(keys, free_ports(len(keys)), strict=True))
         envoys = (*CALLERS, *INSTANCES)
         self.admin_ports = dict(zip(envoys, free_ports(len(envoys)), strict=True))
         self._written: dict[str, Entry] = {}
+        self._health: dict[str, str] = {}
         self._runs = 0
 
     def call(self, pairing: Pairing, request: wire.Request) -> wire.Outcome:
-        return wire.call(self._ports[request.caller, request.upstream, pairing], request)
+        return wire.call(self.ports[request.caller, request.upstream, pairing], request)
 
     def register(self, apps: Mapping[str, int]) -> None:
         for name, kind in product((*CALLERS, *INSTANCES), KINDS):
             upstreams = [
                 {"DestinationName": f"{upstream}-{pairing.callee}", "LocalBindPort": port}
-                for (caller, upstream, pairing), port in self._ports.items()
+                for (caller, upstream, pairing), port in self.ports.items()
                 if (caller, pairing.caller) == (name, kind)
             ]
             sidecar = {"Port": free_ports(1)[0], "Proxy": {"Upstreams": upstreams}}
@@ -74,8 +77,9 @@ class PairedMesh:
                 row |= {"Name": f"{name[:3]}-{kind}", "Port": apps[name], "Meta": {"version": name[-2:]}}
                 row["Check"] = {"TTL": "24h", "Status": "passing"}
             self.api.put("/v1/agent/service/register", row)
+        self._deny_unused_calls()
         listeners = [
-            {"Name": kind, "Protocol": "http", "Port": self._ports[GATEWAY, "api", Pairing(BUILTIN, kind)]}
+            {"Name": kind, "Protocol": "http", "Port": self.ports[GATEWAY, "api", Pairing(BUILTIN, kind)]}
             for kind in KINDS
         ]
         self.api.put("/v1/config", {"Kind": "api-gateway", "Name": GATEWAY, "Listeners": listeners})
@@ -84,32 +88,64 @@ class PairedMesh:
             "/v1/config", {"Kind": "jwt-provider", "Name": "login", "Issuer": "login", "JSONWebKeySet": keys}
         )
 
+    def _deny_unused_calls(self) -> None:
+        """Spare the Envoys most of the filter chains that each wildcard intention would rebuild."""
+        services = sorted({f"{name[:3]}-{kind}" for name, kind in product(INSTANCES, KINDS)})
+        unused = {name: ["*"] for name in CALLERS} | {name: services for name in services if name.endswith(ENVOY)}
+        for name, sources in unused.items():
+            denials = [{"Name": source, "Action": "deny"} for source in sources]
+            self.api.put("/v1/config", {"Kind": "service-intentions", "Name": name, "Sources": denials})
+
+    def _marked(self, entry: Entry) -> Entry:
+        """Put the run's number in a harmless setting, which shows when a destination's Envoy has got the write."""
+        if entry["Kind"] != "proxy-defaults":
+            return entry
+        return entry | {"Config": entry["Config"] | {"local_connect_timeout_ms": 1000 * (MARK_S + self._runs)}}
+
     def configure(self, entries: Sequence[Entry], health: Mapping[str, str], protocol: str) -> None:
         """Replace all entries in one write, and wait until the Envoys have applied them."""
         self._runs += 1
-        for (name, status), kind in product(health.items(), KINDS):
+        for (name, status), kind in product(sorted(health.items() - self._health.items()), KINDS):
             self.api.put(f"/v1/agent/check/update/service:{name}-{kind}", {"Status": status})
+        self._health = dict(health)
+        entries = [self._marked(entry) for entry in entries]
         written = {}
         for kind in KINDS:
             route = {"Kind": "http-route", "Name": "api", "Rules": [{"Services": [{"Name": "api"}]}]}
             route["Parents"] = [{"Name": GATEWAY, "SectionName": kind}]
-            text = json.dumps(entries if protocol == "tcp" else [*entries, route]).replace(
-                "SUBSET", f"run{self._runs}"
-            )
+            text = json.dumps(entries if protocol == "tcp" else [*entries, route])
+            text = text.replace("SUBSET", f"run{self._runs}")
             text = re.sub('("(?:Name|Service)": "(?:api|alt|front))"', rf'\1-{kind}"', text)
             written |= {json.dumps(key): change for entry in json.loads(text) for key, change in _changes(entry)}
         changes = [change for key, change in written.items() if change != self._written.get(key)]
         changes += ({"Verb": "delete", **json.loads(key)} for key in sorted(self._written.keys() - written.keys()))
         self.api.put("/v1/batch", changes)
         self._written = written
+        app_cluster = "config_dump?resource=dynamic_active_clusters&name_regex=local_app"
+        self._wait_for_text(INSTANCES, app_cluster, f'"{MARK_S + self._runs}s"')
+        self._wait_for_text(CALLERS, "clusters", f"run{self._runs}-")
         wait_until(self._is_settled, what="the Envoys' update")
 
     def wait_for_inbound(self, service: str, text: str) -> None:
         """Wait until a service's Envoys have a text in their configuration. That change cuts their calls."""
         envoys = [name for name in self.admin_ports if name.startswith(service)]
         assert envoys
-        wait_until(lambda: all(text in self._admin(envoy, "config_dump") for envoy in envoys), what=text)
+        self._wait_for_text(envoys, "config_dump?resource=dynamic_listeners", text)
         wait_until(self._is_settled, what="the Envoys' update")
+
+    def wait_for_agent(self) -> None:
+        """Wait until the Envoys have reconnected to a restarted agent, and have drained what it has replaced."""
+        path = "stats?filter=control_plane.connected_state"
+        self._wait_for_text(self.admin_ports, path, ": 1")
+        wait_until(self.is_healthy)
+        wait_until(self._is_settled, what="the Envoys' update")
+
+    def _wait_for_text(self, envoys: Iterable[str], path: str, text: str) -> None:
+        def shows_text(envoy: str) -> bool:
+            return text in self._admin(envoy, path)
+
+        for envoy in envoys:
+            wait_until(partial(shows_text, envoy), what=f"{text} at {envoy}")
 
     def _admin(self, envoy: str, path: str) -> str:
         with urllib.request.urlopen(
@@ -118,9 +154,6 @@ class PairedMesh:
             return str(reply.read().decode())
 
     def _is_settled(self) -> bool:
-        for caller in CALLERS:
-            if f"run{self._runs}-" not in self._admin(caller, "clusters"):
-                return False
         path = "stats?type=Gauges&filter=_manager.*(warming|draining)"
         return not any(re.search(": [1-9]", self._admin(envoy, path)) for envoy in self.admin_ports)
 
@@ -143,19 +176,26 @@ def paired_mesh(home: Path, program: Sequence[str] = LICTOR, *, default_allow: b
     """Run the mesh with this checkout's program, or a release's."""
     home.mkdir(exist_ok=True)
     policy = f'default_intention_policy = "{"allow" if default_allow else "deny"}"'
+    with dev_agent(home, "-hcl", policy, program=program) as address:
+        mesh = PairedMesh(address, default_allow=default_allow)
+        with apps_and_proxies(mesh, home, program):
+            yield mesh
+
+
+@contextmanager
+def apps_and_proxies(mesh: PairedMesh, home: Path, program: Sequence[str], drain_s: int = 0) -> Iterator[None]:
+    """Run all but the agent. ``drain_s`` is how long Envoy keeps a replaced filter chain."""
     with ExitStack() as stack:
         servers = {name: serving(ThreadingHTTPServer(("127.0.0.1", 0), wire.App), name) for name in INSTANCES}
         apps = {name: stack.enter_context(server) for name, server in servers.items()}
-        address = stack.enter_context(dev_agent(home, "-hcl", policy, program=program))
-        mesh = PairedMesh(address, default_allow=default_allow)
         mesh.register(apps)
-        common = ("-http-addr", address, "-drain", "0s")
+        common = ("-http-addr", mesh.api.address, "-drain", "0s")
         commands = {
             BUILTIN: ["connect", *common, *(f"-sidecar-for={name}-{BUILTIN}" for name in (*CALLERS, *INSTANCES))],
             GATEWAY: ["gateway", *common, "-bind-address", "127.0.0.1", GATEWAY],
         }
         for name, port in mesh.admin_ports.items():
-            flags = ("-admin-bind", f"127.0.0.1:{port}", "--", "--concurrency", "1", "--drain-time-s", "0")
+            flags = ("-admin-bind", f"127.0.0.1:{port}", "--", "--concurrency", "1", "--drain-time-s", str(drain_s))
             commands[name] = ["connect", "envoy", *common, "-sidecar-for", f"{name}-{ENVOY}", *flags]
         for name, words in commands.items():
             stack.enter_context(running(*program, *words, log=home / f"{name}.log"))
@@ -164,4 +204,4 @@ def paired_mesh(home: Path, program: Sequence[str] = LICTOR, *, default_allow: b
             lambda: all("is ready" in log.read_text() for log in logs), 5 * PATIENCE_S, what=f"the start in {home}"
         )
         wait_until(mesh.is_healthy)
-        yield mesh
+        yield

@@ -9,7 +9,7 @@ from string import ascii_letters, digits
 from typing import NamedTuple
 from urllib.parse import parse_qs, unquote
 
-from tests.support.proxy_comparison.scenario import INSTANCES, ROLES, Entry, Scenario
+from tests.support.proxy_comparison.scenario import INSTANCES, ROLES, UPSTREAMS, Entry, Scenario
 from tests.support.proxy_comparison.wire import Request
 
 
@@ -25,7 +25,7 @@ class Fate(NamedTuple):
 class Model:
     def __init__(self, scenario: Scenario, *, default_allow: bool) -> None:
         self._entry = scenario.entry
-        self._health = scenario.health
+        self.health = scenario.health
         self._default = {"Action": "allow" if default_allow else "deny"}
 
     def fates(self, request: Request) -> list[Fate]:
@@ -46,9 +46,16 @@ class Model:
                 return dict(source)
         return self._default
 
+    def routes(self, request: Request) -> list[Entry]:
+        return list(self._entry("router", request.upstream).get("Routes", ()))
+
+    def splits_change_headers(self) -> bool:
+        splitters = [self._entry("splitter", name) for name in UPSTREAMS]
+        return any("RequestHeaders" in split for entry in splitters for split in entry.get("Splits", ()))
+
     def route(self, request: Request) -> tuple[Entry, Entry]:
         """Return the match and the destination of the first route that matches."""
-        for route in self._entry("router", request.upstream).get("Routes", ()):
+        for route in self.routes(request):
             if _route_matches(route["Match"]["HTTP"], request):
                 return route["Match"]["HTTP"], route["Destination"]
         return {}, {}
@@ -89,7 +96,7 @@ class Model:
         for entry, name in map(self._target, (place, *others)):
             members = [item for item in INSTANCES if item[:3] == entry["Name"] and name.endswith((item[-2:], "all"))]
             usable = ("passing",) if entry["Subsets"][name].get("OnlyPassing") else ("passing", "warning")
-            if healthy := [item for item in members if self._health[item] in usable]:
+            if healthy := [item for item in members if self.health[item] in usable]:
                 return healthy
             last_resort = last_resort or members
         return last_resort

@@ -10,7 +10,7 @@ import socket
 import zlib
 from collections import defaultdict
 from collections.abc import Iterable
-from functools import cache
+from functools import cache, partial
 from http.server import BaseHTTPRequestHandler
 from typing import Any, NamedTuple
 
@@ -77,7 +77,8 @@ def comparable(headers: Iterable[tuple[str, str]]) -> Headers:
 
 def _h2_connection(*, client: bool) -> Any:
     config = h2.config.H2Configuration(client_side=client, header_encoding="utf-8")
-    connection = h2.connection.H2Connection(config)
+    connection: Any = h2.connection.H2Connection(config)
+    connection.encoder.encode = partial(connection.encoder.encode, huffman=False)  # quadratic in a value's length
     connection.initiate_connection()
     return connection
 
