@@ -21,8 +21,9 @@ RULES: tuple[Rule, ...] = (
 )
 
 NOTES: tuple[str, ...] = (
-    "A running Envoy drains its HTTP connections once when its agent is upgraded. It then normalizes a path only for "
-    "callers whose permissions match on paths.",
+    "An Envoy whose permissions match on paths or headers drains its inbound connections once when its agent is "
+    "upgraded. Restart each Envoy with a new bootstrap afterwards. It then normalizes a path only for callers whose "
+    "permissions match on paths.",
     "An ephemeral host that is shut down cleanly is deregistered, instead of turning critical.",
     "A read that reaches no server fails with 500 instead of 503. A blocking query for an index that the cluster has "
     "not reached returns after 5 s.",

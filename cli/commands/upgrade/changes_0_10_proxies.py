@@ -20,6 +20,7 @@ _HEADER_NAMES = (
     ("request-tests", "Faults.Match.HTTP.Header.Name"),
     ("request-tests", "Mirrors.Match.HTTP.Header.Name"),
 )
+_DECODE = "decode the escapes and + signs in QueryParam"
 _REVIEW = "check that this is what you want"
 
 
@@ -34,9 +35,8 @@ def newly_matching_rules(inventory: Inventory) -> Iterator[Affected]:
         headers = [header for item in row.permissions for header in item.http.header]
         for header in sorted({item.name for item in headers if _was_unseen(item.name)}):
             yield Affected("intention", name, f"its permission on {header} now matches in both proxies", _REVIEW)
-        if any(
-            "%" in item.http.path_regex + item.http.path_exact + item.http.path_prefix for item in row.permissions
-        ):
+        paths = [item.http.path_regex or item.http.path_exact or item.http.path_prefix for item in row.permissions]
+        if any("%" in path for path in paths):
             yield Affected("intention", name, "its path with a percent-escape now matches in both proxies", _REVIEW)
         if any({"^", "$"} & set(item.regex) for item in headers) and _runs_envoy(inventory):
             yield Affected("intention", name, "Envoy now tests its anchored Regex on each element of a list", _REVIEW)
@@ -53,10 +53,8 @@ def envoy_routes(inventory: Inventory) -> Iterator[Affected]:
         changes = set()
         for route in read_entry("service-router", name, body_fields(entry)).routes:
             if conditions := route.http.query_param:
-                remedy = (
-                    "decode the escapes and + signs in QueryParam" if any(map(is_written_encoded, conditions)) else ""
-                )
-                changes.add(("Envoy now decodes a query parameter before it compares it", remedy))
+                remedy = _DECODE if any(map(is_written_encoded, conditions)) else ""
+                changes.add(("a restarted Envoy decodes a query parameter before it compares it", remedy))
             if has_uneven_rewrite(route):
                 changes.add(("Envoy now joins PrefixRewrite and the rest of the path with one slash", ""))
         if overridden_by_splits(entry, splitters):

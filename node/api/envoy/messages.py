@@ -116,7 +116,7 @@ def _register(package: str) -> None:
                 importlib.import_module(f"{package}.{module.name}")
 
 
-CHAIN_CACHE_SIZE = 512
+CHAIN_CACHE_SIZE = 1024
 """Size of the cache of encoded filter chains. A listener may have hundreds, and a change affects only a few."""
 
 

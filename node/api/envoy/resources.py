@@ -13,6 +13,7 @@ from node.api.envoy import (
     clusters,
     ejection,
     listeners,
+    older_bootstraps,
     outbound,
     plaintext,
     rbac,
@@ -44,6 +45,7 @@ def resources(
     failure_log: int = 0,
     detaches_tcp_proxies: bool = False,
     marks_dead_app: bool = False,
+    has_older_bootstrap: bool = False,
     failures: CompileFailures | None = None,
 ) -> Resources:
     """Compile all resources.
@@ -75,8 +77,11 @@ def resources(
         with part(types.MESH_LISTENER) as own:
             mesh = _add_local_callers(own, snapshot, chains, report_denials=reports)
             mesh["filter_chains"] += _add_remote_callers(own, remote, report_denials=reports)
+            if has_older_bootstrap:
+                older_bootstraps.keep_inbound(mesh, own[types.EXTENSION], snapshot)
             if marks_dead_app:
-                ejection.mark_dead_app(mesh)
+                flags = older_bootstraps.APP_FAILURE_FLAGS if has_older_bootstrap else ejection.APP_FAILURE_FLAGS
+                ejection.mark_dead_app(mesh, flags)
             mesh["filter_chains"] += uploads.chains_for(mesh["filter_chains"])
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
@@ -99,6 +104,8 @@ def resources(
             listener = listeners.upstream_listener(
                 upstream, snapshot.self, generations.get(name, 0), failure_log=failure_log
             )
+            if has_older_bootstrap and is_http(upstream.protocol):
+                older_bootstraps.keep_upstream(listener, own[types.ROUTES][name])
             if upstream.on_demand:
                 (on_demand[upstream.name],) = listener["filter_chains"]
             else:

@@ -24,7 +24,7 @@ from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.connected import ENVOY_PID
 from node.agent.streams.manager import StreamInUse
 from node.agent.streams.registration import UnknownTarget
-from node.api.envoy import ejection, failed_calls, load_reports, messages, tcp_proxies, types
+from node.api.envoy import ejection, failed_calls, load_reports, messages, older_bootstraps, tcp_proxies, types
 from node.api.envoy.app_source import app_source_problem
 from node.api.envoy.delta import SubscriptionLimitError
 from node.api.envoy.envoy_calls import EnvoyCalls
@@ -194,6 +194,7 @@ class XdsServer:
                 session.failure_log = failed_calls.version_in(messages.node_metadata(first))
                 session.detaches_tcp_proxies = tcp_proxies.METADATA_KEY in messages.node_metadata(first)
                 session.marks_dead_app = ejection.METADATA_KEY in messages.node_metadata(first)
+                session.has_older_bootstrap = older_bootstraps.is_older(messages.node_metadata(first))
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
                 on_unapplied = functools.partial(

@@ -80,6 +80,8 @@ class Session:
         """Whether Envoy's bootstrap asks for :mod:`node.api.envoy.tcp_proxies`."""
         self.marks_dead_app = False
         """Whether Envoy's bootstrap asks for the header of :mod:`node.api.envoy.ejection`."""
+        self.has_older_bootstrap = False
+        """Whether :mod:`node.api.envoy.older_bootstraps` applies."""
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
@@ -356,6 +358,7 @@ class Session:
             failure_log=self.failure_log,
             detaches_tcp_proxies=self.detaches_tcp_proxies,
             marks_dead_app=self.marks_dead_app,
+            has_older_bootstrap=self.has_older_bootstrap,
             failures=self._resource_failures,
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])

@@ -17,11 +17,10 @@ CLOSE_DELAY = "1s"
 
 _IS_STREAMED = [header_matches(":method", "POST|PUT|PATCH"), {"not_matcher": header_matches("content-length", ".+")}]
 _MAY_BE_LARGE = [header_matches("content-length", ".{5,}"), {"and_matcher": {"predicate": _IS_STREAMED}}]
+_IS_GRPC = header_matches("content-type", r"application/grpc(\+.*)?")
 _IS_UPLOAD = [
     {"or_matcher": {"predicate": _MAY_BE_LARGE}},
-    {
-        "not_matcher": header_matches("content-type", r"application/grpc(\+.*)?")
-    },  # spares gRPC calls the expression below
+    {"not_matcher": _IS_GRPC},  # saves the cost of the expression below
     {"not_matcher": header_matches("upgrade", ".+")},
     {"not_matcher": HAS_CONNECTION_AUTH},  # all steps of such a login must use one connection
 ]

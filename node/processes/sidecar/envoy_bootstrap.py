@@ -98,6 +98,7 @@ def bootstrap(
                 "lictor.failed_calls": "2",
                 "lictor.draining": True,
                 "lictor.app_down": True,
+                "lictor.request_view": True,
                 **({"lictor.agent": host_port(_resolve_host(agent[0]), int(agent[1]))} if plaintext_tcp else {}),
             },
         },

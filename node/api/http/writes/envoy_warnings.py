@@ -82,8 +82,10 @@ async def unfollowed_by_envoy(ctx: Context, rows: Entries) -> list[str]:
     _, with_envoy = await _services_with_proxies(ctx)
     warnings = []
     for kind, name, at, row in found[:WARNINGS_MAX]:
-        service = rows[kind, name].get("DestinationService") or rows[kind, name].get("DestinationName") or name
-        if affected := with_envoy if kind in ("mesh", "service-router") else with_envoy & {service}:
+        fields = rows[kind, name]
+        service = fields.get("DestinationService") or fields.get("DestinationName") or name
+        affected = with_envoy if kind in ("mesh", "service-router") else with_envoy & {service}
+        if affected:
             warnings.append(f"{kind} {name!r}: {at}: the Envoy of {join_names(sorted(affected))} {row.envoy}")
     return warnings
 

@@ -79,6 +79,9 @@ class _Split:
     request: RequestView | None = None
     """The request in question, after the changes of its route and split."""
 
+    def leads_to(self, service: str) -> bool:
+        return any(target.service == service for target in self.targets)
+
 
 def _local_splits(exported: Sequence[ExportedSplit]) -> list[_Split]:
     """Return the splits that a peer is given, with their targets in this cluster."""
@@ -230,9 +233,7 @@ class PathCollector:
             verdict = Verdict()
         else:
             service = next((target.service for target in active if not target.cluster), destination)
-            routed = next(
-                (split.request for split in splits if any(item.service == service for item in split.targets)), None
-            )
+            routed = next((split.request for split in splits if split.leads_to(service)), None)
             caller, verdict = await self._verdict_of_identities(service, callers, local_callees, routed)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
