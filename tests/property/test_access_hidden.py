@@ -116,6 +116,7 @@ def paths(name: str) -> Iterator[tuple[str, list[str]]]:
 def bodies(name: str) -> Iterator[tuple[str, Any]]:
     """Yield the questions about a name that have a body."""
     yield "/v1/mesh/simulate", {"Default": "allow"}
+    yield "/v1/mesh/verdicts", {"Pairs": [["web", name], [name, "web"], [name, name]]}
     for place, id in ((name, f"{name}-1"), ("n1", name), (name, "unknown")):
         yield "/v1/txn", [{"Service": {"Verb": "get", "Node": place, "Service": {"ID": id}}}]
         yield "/v1/txn", [{"Check": {"Verb": "get", "Check": {"Node": place, "CheckID": f"{name}-check"}}}]

@@ -89,6 +89,7 @@ ELSEWHERE = {
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
     "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in e2e/telemetry/test_history.py
+    "PUT /v1/mesh/verdicts",  # in test_access_hidden
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
 }  # fmt: skip

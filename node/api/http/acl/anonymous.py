@@ -19,13 +19,13 @@ RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 _SERVICE_PATHS = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
 _RESOURCES = {
     ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node", "/v1/mesh/nodes"): ("node",),
+    ("/v1/connect/intentions", "/v1/mesh/verdicts"): (INTENTION,),
     ("/v1/agent/services", "/v1/agent/connect/sidecars", "/v1/config"): ("service",),
     ("/v1/internal/service-virtual-ips", "/v1/agent/open-calls", "/v1/canaries"): ("service",),
     (
         "/v1/catalog/node", "/v1/catalog/connect/", "/v1/catalog/gateway-services/", "/v1/health/",
         "/v1/agent/checks", "/v1/internal/ui/", "/v1/discovery/", "/v1/mesh",
     ): ("service", "node"),
-    ("/v1/connect/intentions",): (INTENTION,),
     ("/v1/session/",): ("session",),
     ("/v1/event/",): ("event",),
     ("/v1/query",): ("query",),
@@ -36,7 +36,7 @@ _RESOURCES = {
 def mask_filtering(request: web.Request, response: web.StreamResponse, token: Authorizer) -> None:
     """Replace ``X-Consul-Results-Filtered-By-ACLs``, which depends on hidden data, with `RESTRICTED_HEADER`."""
     response.headers.popall(FILTERED_HEADER, None)
-    is_read = request.method == "GET" or request.path == "/v1/mesh/simulate"
+    is_read = request.method == "GET" or request.path in ("/v1/mesh/simulate", "/v1/mesh/verdicts")
     if is_read and (restriction := _restriction(request, token)):
         response.headers[RESTRICTED_HEADER] = restriction
 

@@ -77,11 +77,16 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def _change_of(ctx: Context, body: SimulateBody) -> _Change:
     """Raises BadRequest."""
-    upserts = [_intention(await with_identities(ctx, intention)) for intention in body.intentions]
+    upserts = await drafts_of(ctx, body.intentions)
     existing = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
     if unknown := set(body.delete) - {item.id for item in existing}:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
     return _Change(existing, changed(existing, upserts, body.delete), body.config_entries)
+
+
+async def drafts_of(ctx: Context, bodies: Sequence[IntentionBody]) -> list[Intention]:
+    """Return intentions as they would be stored. Raises BadRequest."""
+    return [_intention(await with_identities(ctx, body)) for body in bodies]
 
 
 async def _predict(ctx: Context, origin: Context, change: _Change, default_allow: bool) -> _Prediction:

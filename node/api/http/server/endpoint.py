@@ -6,7 +6,7 @@ import msgspec
 
 from node.api.http.requests.context import OPEN, Route
 
-_BULK_PATHS = frozenset({"/v1/txn", "/v1/mesh/simulate"})
+_BULK_PATHS = frozenset({"/v1/txn", "/v1/mesh/simulate", "/v1/mesh/verdicts"})
 """Requests that can cost as much as a list, although their method is not GET."""
 
 

@@ -1,5 +1,6 @@
 // The lines of a history list, with what each offers when it is opened.
-import { get } from "../api.js";
+import { get, path } from "../api.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { count, plural } from "../parts/format.js";
@@ -33,7 +34,7 @@ function changeLine(entry, change, list) {
   const hasOthers = entry.HasOthers || sizeOf([entry]) > 1;
   const isVersion = ID && object.startsWith("key/") && Action !== "deleted" && !change.Withheld;
   return line([changeCells(change), whoAndWhen({ ...entry, Time: change.Time || entry.Time })], () => [
-    loadedValues(change),
+    object.startsWith("event/") ? loadedPayload(change) : loadedValues(change),
     origin(entry),
     hasOthers && hint("The same write has changed other objects too."),
     h(
@@ -57,6 +58,24 @@ function loadedValues(change) {
     (error) => fill(element, hint(error.message)),
   );
   return element;
+}
+
+/** The history has no payloads. The agent has those of the latest events that are addressed to it. */
+function loadedPayload(change) {
+  if (selectedDatacenter) return hint(`The payload appears only in the UI of an agent in ${selectedDatacenter}.`);
+  const element = h("div", {}, hint("Loading…"));
+  get(path`/v1/event/list?name=${change.Object.slice("event/".length)}`, { quiet: true }).then(
+    (events) => fill(element, payloadOf(events.find((one) => one.LTime === parseInt(change.ID)))),
+    (error) => fill(element, hint(error.message)),
+  );
+  return element;
+}
+
+function payloadOf(event) {
+  if (!event) return hint("This agent does not have the payload: the event is too old, or was for other nodes.");
+  if (!event.Payload) return hint("The event has no payload.");
+  const bytes = Uint8Array.from(atob(event.Payload), (one) => one.charCodeAt(0));
+  return h("p", {}, "Payload: ", h("code", { dir: "auto" }, new TextDecoder().decode(bytes)));
 }
 
 /** `isCut`: whether the burst may have begun before the oldest entry. */

@@ -8,9 +8,10 @@ import { choice, field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
-import { ANY, callerOf, effect, overrides } from "./decide.js";
+import { ANY, PAIR, callerOf, effect, ofInstance } from "./rows.js";
 import { permissions } from "./permissions.js";
 import { preview } from "./preview.js";
+import { liveVerdicts } from "./verdicts.js";
 
 const nameOf = (name, service) => (name === ANY ? "all services" : service ? `${shownName(service)} (${name})` : shownName(name));
 
@@ -59,12 +60,18 @@ export function edit(given, state, live) {
     };
   };
   const others = () => state.intentions.filter((one) => one.ID !== given.ID);
+  const closing = new AbortController();
+  const verdictsFor = liveVerdicts(() => update(), closing.signal);
+  const overridesOf = (row) => {
+    if (!row.SourceName || !row.DestinationName || ofInstance(row) || !state.intentions.some(ofInstance)) return [];
+    const pair = [callerOf(row), row.DestinationName];
+    return verdictsFor([pair], state.intentions, { Intentions: [{ ...row, Description: "" }] }).get(PAIR(...pair))?.overrides ?? [];
+  };
   const update = () => {
     rules.element.hidden = action.read() !== "requests";
     const full = { ...given, Action: undefined, Permissions: undefined, ...draft() };
     const same = others().filter((one) => one.SourceName !== full.SourceName || one.SourcePeer !== full.SourcePeer || one.DestinationName !== full.DestinationName);
-    const winners = overrides(others(), callerOf(full), full.DestinationName, full, effect(full));
-    fill(overridden, winners.map((row) => h("p", { class: "hint" }, icon("warning"), ` ${describeOverride(row)}.`)));
+    fill(overridden, overridesOf(full).map((row) => h("p", { class: "hint" }, icon("warning"), ` ${describeOverride(row)}.`)));
     shown.show(state.intentions, full.SourceName && full.DestinationName ? [...same, full] : state.intentions);
   };
 
@@ -106,7 +113,10 @@ export function edit(given, state, live) {
   );
   update();
   live.add(update);
-  return closed.finally(() => live.delete(update));
+  return closed.finally(() => {
+    live.delete(update);
+    closing.abort();
+  });
 }
 
 /** Confirm deleting an intention, showing the effect on live calls, then delete it. */

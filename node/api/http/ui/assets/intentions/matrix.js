@@ -4,7 +4,7 @@ import { fill, h, set } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
-import { ANY, PAIR, callerOf, decider, effect, locate, ofInstance, onPorts, overrides, servicesOf, verdictOf } from "./decide.js";
+import { ANY, PAIR, callerOf, effect, locate, ofInstance, onPorts, servicesOf } from "./rows.js";
 import { describeOverride } from "./editor.js";
 
 const AXIS_MAX = 50;
@@ -14,8 +14,15 @@ const order = new Intl.Collator("en", { numeric: true }).compare;
 const displayName = (name) => (name === ANY ? "All services" : shownName(name));
 const sorted = (names) => [...names].sort((a, b) => (b === ANY) - (a === ANY) || order(a, b));
 
-/** Return the matrix: `element`, and `update(state, words)`. `open(source, destination)` is called for a chosen cell. */
-export function matrix(open) {
+/** Say what decides a pair. `own`: the intention that names exactly this pair, if any. */
+function reasonOf(own, decided, result) {
+  if (!decided) return own?.SourcePeer ? "denied: the service is not exported to this peer" : `no intention: ${LABELS[result]}`;
+  const name = decided.ID === own?.ID ? "this intention" : `${displayName(decided.SourceName)} → ${displayName(decided.DestinationName)}`;
+  return `${LABELS[result]}${onPorts(decided)} by ${name}`;
+}
+
+/** Return the matrix: `element`, and `update(state, words)`. `open(source, destination)` is called for a chosen cell. `verdictsFor`: see `liveVerdicts`. */
+export function matrix(open, verdictsFor) {
   const body = h("tbody", { onkeydown: onKeyDown, onfocusin: ({ target }) => describeCell(target), onmouseover: ({ target }) => describeCell(target.closest?.("button")) });
   const head = h("tr", {});
   const grid = h("table", { class: "matrix", "aria-label": "Intentions by source and destination" }, h("thead", {}, head), body);
@@ -28,11 +35,10 @@ export function matrix(open) {
 
   const describeCell = (cell) => fill(line, cell?.title || rest);
 
-  function update({ intentions, traffic, byDefault }, words) {
+  function update({ intentions, traffic }, words) {
     const local = (traffic?.Pairs ?? []).filter((one) => locate(one.Destination).service === one.Destination); // another cluster authorizes the rest
     const calls = new Map(local.filter((one) => one.Calls || one.Refusals || one.Active).map((one) => [PAIR(one.Source, one.Destination), one]));
     const own = new Map(intentions.filter((row) => !ofInstance(row)).map((row) => [PAIR(callerOf(row), row.DestinationName), row]));
-    const decide = decider(intentions);
     const byInstance = intentions.filter(ofInstance);
     const pairs = [...new Set([...own.keys(), ...byInstance.map((row) => PAIR(...servicesOf(row))), ...calls.keys()])].map((one) => one.split("\n"));
     const matching = pairs.filter((pair) => words.every((word) => pair.some((name) => shownName(name).toLowerCase().includes(word))));
@@ -42,10 +48,12 @@ export function matrix(open) {
     const next = JSON.stringify([sources, destinations]);
     if (next !== shape) build(sources, destinations);
     shape = next;
+    const verdicts = verdictsFor(sources.flatMap((source) => destinations.map((destination) => [source, destination])), intentions);
     for (const source of sources) {
       for (const destination of destinations) {
         const key = PAIR(source, destination);
-        draw(cells.get(key), source, destination, own.get(key), calls.get(key), decide(source, destination), byDefault, byInstance);
+        if (verdicts.has(key)) draw(cells.get(key), source, destination, own.get(key), calls.get(key), verdicts.get(key));
+        else drawUnknown(cells.get(key), source, destination);
       }
     }
     const isTruncated = sides.some((side) => side.length > AXIS_MAX);
@@ -80,18 +88,22 @@ export function matrix(open) {
     describeCell(null);
   }
 
-  function draw(cell, source, destination, own, calls, decided, defaultPolicy, byInstance) {
-    const byDefault = locate(source).peer ? "deny" : defaultPolicy;
+  function drawUnknown(cell, source, destination) {
+    const text = `${displayName(source)} → ${displayName(destination)}: unknown`;
+    cell.dataset.signature = text;
+    set(cell, { class: "none", "aria-label": text, title: text });
+    fill(cell);
+  }
+
+  function draw(cell, source, destination, own, calls, { overall: verdict, isAllowed, decided, overrides: winners }) {
+    const byDefault = isAllowed ? "allow" : "deny";
     const same = source === destination;
     const result = decided ? effect(decided) : byDefault;
     // Rates cover the last ten seconds, so ignore rejections for a pair that has since been allowed.
     const refused = (result !== "allow" || Boolean(decided?.Ports)) && calls?.RefusalsPerSecond > 0;
     const live = refused ? calls.RefusalsPerSecond : (calls?.CallsPerSecond ?? 0);
-    const winners = overrides(byInstance, source, destination, decided, result);
-    const verdict = verdictOf(decided, byDefault, winners);
     const state = own || winners.length ? `own ${verdict}` : calls || refused ? `seen ${verdict}` : decided ? `implied ${verdict}` : "none";
-    const outcome = `${LABELS[result]}${decided ? onPorts(decided) : ""}`;
-    const reason = own ? `${outcome} by this intention` : decided ? `${outcome} by ${displayName(decided.SourceName)} → ${displayName(decided.DestinationName)}` : `no intention: ${LABELS[byDefault] ?? "the default decides"}`;
+    const reason = reasonOf(own, decided, result);
     const flow = live ? `, ${rate(live)} ${refused ? "rejected" : "calls"} per second` : calls ? ", calls were seen" : "";
     const exceptions = winners.map(describeOverride);
     const text = [`${displayName(source)} → ${displayName(destination)}: ${result === "deny" && verdict !== "deny" ? "allowed for some instances. Otherwise, " : ""}${reason}${flow}`, ...exceptions].join(". ");

@@ -2,9 +2,10 @@
 import { get, path, send } from "../api.js";
 import { globalScope, scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
-import { decider, effect, locate, sourceOf } from "../intentions/decide.js";
+import { effect, locate, sourceOf } from "../intentions/rows.js";
 import { pairOf } from "../intentions/editor.js";
 import { summary } from "../intentions/permissions.js";
+import { verdictsOf } from "../intentions/verdicts.js";
 import { badge } from "../parts/badge.js";
 import { confirm, dialog } from "../parts/dialog.js";
 import { icon } from "../parts/icon.js";
@@ -48,12 +49,13 @@ export function allowButton(calls) {
 async function allow(source, destination, port) {
   const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
   const rows = await read();
-  const matching = decider(rows)(source, destination);
+  const deciding = async (change) => (await verdictsOf([[source, destination]], rows, change))[0].decided;
+  const matching = await deciding();
   if (matching?.Ports && (!port || effect(matching) === "deny")) throw new Error(`The intention ${pairOf(matching)} is limited to named ports. Change them in Intentions.`);
   if (matching && effect(matching) === "allow" && (!matching.Ports || matching.Ports.includes(port))) return true;
   const exact = matching?.SourceName === locate(source).service && matching.DestinationName === destination ? matching : null;
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.
-  const overridden = exact?.Action === "deny" ? decider(rows.filter((row) => row !== exact))(source, destination) : matching;
+  const overridden = exact?.Action === "deny" ? await deciding({ Delete: [exact.ID] }) : matching;
   if (overridden?.Permissions?.length) return explainPermissions(overridden);
   const question = `Allow ${source} to call ${targetName(destination, port)}?`;
   const outcome = exact ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";

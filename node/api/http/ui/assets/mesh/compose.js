@@ -3,7 +3,7 @@
 // Up to `SHOWN_MAX` services are shown individually. Beyond that, services with a common prefix ("pay-api", "pay-db")
 // form a group. If there are still too many, those with the fewest neighbours form one last group. A focused service
 // or group is shown with only its neighbours, and its members are grouped again if there are too many.
-import { locate } from "../intentions/decide.js";
+import { locate } from "../intentions/rows.js";
 
 export const SHOWN_MAX = 64;
 /** Only this many of the busiest lines are drawn, plus all lines of the selection. */

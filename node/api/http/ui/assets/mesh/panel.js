@@ -1,7 +1,7 @@
 // The details panel next to the graph, for the selected service or pair.
 import { path } from "../api.js";
 import { h, s } from "../dom.js";
-import { locate } from "../intentions/decide.js";
+import { locate } from "../intentions/rows.js";
 import { shownName } from "../parts/accounts.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, ms, plural, rate } from "../parts/format.js";

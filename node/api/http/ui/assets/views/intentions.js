@@ -2,10 +2,11 @@
 import { get } from "../api.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { ANY, PAIR, decider, effect, callerOf, ofInstance, onPorts, sourceOf } from "../intentions/decide.js";
+import { ANY, PAIR, effect, callerOf, ofInstance, onPorts, sourceOf } from "../intentions/rows.js";
 import { edit, pairOf } from "../intentions/editor.js";
 import { matrix } from "../intentions/matrix.js";
 import { summary } from "../intentions/permissions.js";
+import { liveVerdicts } from "../intentions/verdicts.js";
 import { shownName } from "../parts/accounts.js";
 import { badge } from "../parts/badge.js";
 import { rate } from "../parts/format.js";
@@ -14,16 +15,14 @@ import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 const BADGES = { allow: ["Allow", "good"], deny: ["Deny", "bad"], requests: ["By request", "note"] };
+const DEFAULTS = { allow: "All calls are allowed by default. Create an intention to deny calls.", deny: "All calls are denied by default. Create an intention to allow one service to call another." };
 const side = (name, service) => (name === ANY ? h("span", { class: "faint" }, "All services") : service ? [shownName(service), h("span", { class: "faint" }, ` ${name}`)] : shownName(name));
 
 export async function show(page) {
-  const state = { intentions: null, traffic: null, byDefault: "deny", names: [] };
+  const state = { intentions: null, traffic: null, byDefault: "", names: [] };
   const live = new Set();
   const add = (initial = {}) => edit(initial, state, live);
-  const calls = (row) => {
-    const pairs = state.decided?.get(row.ID) ?? [];
-    return pairs.reduce((sum, one) => sum + one.CallsPerSecond + one.RefusalsPerSecond, 0);
-  };
+  const verdictsFor = liveVerdicts(draw, page.signal);
   const list = table({
     label: "Intentions",
     columns: [
@@ -43,6 +42,7 @@ export async function show(page) {
   const input = h("input", { type: "search", placeholder: "Search services", "aria-label": "Search services", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: () => draw() });
   const matrixView = matrix((source, destination) =>
     add(state.intentions.find((row) => !ofInstance(row) && PAIR(sourceOf(callerOf(row)), row.DestinationName) === PAIR(sourceOf(source), destination)) ?? { SourceName: sourceOf(source), DestinationName: destination }),
+    verdictsFor,
   );
   const nothing = h("div", {});
   const legend = h(
@@ -72,18 +72,20 @@ export async function show(page) {
   page.root.append(matrixSection, list.element);
 
   function emptyState() {
-    return empty("No intentions yet", state.byDefault === "allow" ? "All calls are allowed by default. Create an intention to deny calls." : "All calls are denied by default. Create an intention to allow one service to call another.");
+    return empty("No intentions yet", DEFAULTS[state.byDefault] ?? "Create an intention to allow or deny calls between two services.");
+  }
+
+  function withRates(intentions) {
+    const active = (state.traffic?.Pairs ?? []).filter((one) => one.CallsPerSecond || one.RefusalsPerSecond);
+    const verdicts = verdictsFor(active.map((one) => [one.Source, one.Destination]), intentions);
+    const pairs = Map.groupBy(active, (one) => verdicts.get(PAIR(one.Source, one.Destination))?.decided?.ID);
+    const rateOf = (row) => (pairs.get(row.ID) ?? []).reduce((sum, one) => sum + one.CallsPerSecond + one.RefusalsPerSecond, 0);
+    return intentions.map((row) => ({ ...row, calls: rateOf(row) }));
   }
 
   function draw() {
     if (!state.intentions) return;
-    const decide = decider(state.intentions);
-    state.decided = new Map();
-    for (const pair of state.traffic?.Pairs ?? []) {
-      const id = decide(pair.Source, pair.Destination)?.ID;
-      if (id) state.decided.set(id, [...(state.decided.get(id) ?? []), pair]);
-    }
-    if (mode) list.update(state.intentions.map((row) => ({ ...row, calls: calls(row) })));
+    if (mode) list.update(withRates(state.intentions));
     else {
       const found = matrixView.update(state, input.value.toLowerCase().split(/\s+/).filter(Boolean));
       fill(nothing, !found && (input.value ? h("p", { class: "nothing" }, "Nothing matches.") : emptyState()));
@@ -108,6 +110,6 @@ export async function show(page) {
     page.follow("/v1/mesh/traffic", (traffic) => {
       state.traffic = traffic;
       draw();
-    }, { onRemoteDenied: () => page.root.append(h("p", { class: "faint" }, `${TRAFFIC_DENIED} So does its default policy, which this page assumes to be deny.`)) }),
+    }, { onRemoteDenied: () => page.root.append(h("p", { class: "faint" }, TRAFFIC_DENIED)) }),
   ]);
 }

@@ -3,7 +3,7 @@ import { path } from "../api.js";
 import { go } from "../app.js";
 import { TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { onPorts } from "../intentions/decide.js";
+import { onPorts } from "../intentions/rows.js";
 import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
