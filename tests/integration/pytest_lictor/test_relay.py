@@ -292,12 +292,36 @@ MYSQL_OK = b"\0\0\0\2\0\0\0"
 
 
 @contextmanager
-def mysql_connection(relay):
+def mysql_connection(relay, flags=b"\1\2\0\0"):
+    with connection(relay) as (app, upstream):
+        passes(upstream, app, packet(0, b"\x0a8.4.0\0"))
+        passes(app, upstream, packet(1, flags + bytes(28) + b"shop\0\0"))
+        passes(upstream, app, packet(2, MYSQL_OK))
+        yield app, upstream
+
+
+def test_compressed_mysql_gets_faults_but_is_not_understood(relay):
+    recording = inject(relay, "request #3: reset")
+    with mysql_connection(relay, flags=b"\x21\2\0\0") as (app, upstream):
+        query = b"\x0d\0\0\0\0\0\0" + packet(0, b"\3SELECT 1")
+        passes(app, upstream, query)
+        passes(upstream, app, b"\x0b\0\0\1\0\0\0" + packet(1, MYSQL_OK))
+        app.sendall(query)
+        assert is_reset(app)
+    assert not recording.calls[1].is_understood
+
+
+def test_each_step_of_a_mysql_login_and_the_logout_are_numbered(relay):
+    recording = relay.start(())
     with connection(relay) as (app, upstream):
         passes(upstream, app, packet(0, b"\x0a8.4.0\0"))
         passes(app, upstream, packet(1, b"\1\2\0\0" + bytes(28) + b"shop\0\0"))
-        passes(upstream, app, packet(2, MYSQL_OK))
-        yield app, upstream
+        passes(upstream, app, packet(2, b"\xfemysql_native_password\0"))
+        passes(app, upstream, packet(3, bytes(20)))
+        passes(upstream, app, packet(4, MYSQL_OK))
+        passes(app, upstream, packet(0, b"\1"))
+    assert names(recording) == ["request #1", "request #2", "request #3"]
+    assert results(recording) == [(result, Status.SUCCEEDED) for result in ("ok", "ok", "sent")]
 
 
 def test_a_mysql_query_is_named_by_its_text(relay):

@@ -1,6 +1,7 @@
-"""MySQL and MariaDB. A call is the login or a command. A statement is named by its text, also if it was prepared.
+"""MySQL and MariaDB. A call is a step of the login, or a command. A statement is named by its text.
 
 The first packet of a reply answers its call. An error can still follow, because no row starts with its marker.
+A connection with compression is explored like one in an unknown protocol.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from collections import deque
 from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
 from pytest_lictor.explore.effects import Kind
 from pytest_lictor.explore.protocols import names
-from pytest_lictor.explore.protocols.base import WITHOUT_ERROR, Begin, Sequential
+from pytest_lictor.explore.protocols.base import WITHOUT_ERROR, Begin
 from pytest_lictor.explore.protocols.pipe import Opaque, Pipe
+from pytest_lictor.explore.protocols.tcp import Tcp
 
 GREETING = re.compile(rb"..\x00\x00(\x0a[0-9]+\.|\xff..[ -~]{8})", re.DOTALL)
 """A server's version, or the error with which it refuses a connection."""
@@ -20,11 +22,12 @@ _TLS_FLAG = 1 << 11
 _COMPRESSION_FLAGS = 1 << 5 | 1 << 26
 _PACKET_BYTES_MAX = 0xFFFFFF
 """A packet of this size continues in the next one."""
+_QUIT = b"\x01"
 _QUERY = b"\x03"
 _PREPARE = b"\x16"
 _EXECUTIONS = (b"\x17", b"\xfa")  # the second is MariaDB's, for many rows
 _CLOSE = b"\x19"
-_WITHOUT_REPLY = (b"\x01", b"\x18", _CLOSE)  # also COM_QUIT and COM_STMT_SEND_LONG_DATA
+_WITHOUT_REPLY = (b"\x18", _CLOSE)  # the first is COM_STMT_SEND_LONG_DATA
 _NO_ATTRIBUTES = b"\x00\x01"
 _LAST_STATEMENT = b"\xff" * 4
 _ERROR = b"\xff"
@@ -51,7 +54,9 @@ def _statement(sql: bytes) -> Operation:
     return names.statement(sql)._replace(coarser=(_REQUEST.name,), kinds=_REQUEST.kinds)
 
 
-class Mysql(Sequential):
+class Mysql(Tcp):
+    ALWAYS_REPLIES = True
+
     def __init__(self, requests: Pipe, replies: Pipe, begin: Begin) -> None:
         super().__init__(requests, replies, begin)
         self._statements: dict[bytes, bytes] = {}
@@ -60,6 +65,7 @@ class Mysql(Sequential):
         self._answered: RecordedCall | None = None
         self._next_number: int | None = None
         """The sequence number with which the current reply would continue."""
+        self._is_compressed = False
         self._is_uploading = False
         """Whether the app sends a file for LOAD DATA, in whose packets the numbers can return to 0."""
 
@@ -70,16 +76,27 @@ class Mysql(Sequential):
             raise Opaque(
                 "TLS. To explore it, turn TLS off in the client, as with ssl_disabled=True or --ssl-mode=DISABLED"
             )
-        if flags & _COMPRESSION_FLAGS:
-            raise Opaque("compression. To explore it, turn compression off in the client")
+        self._is_compressed = bool(flags & _COMPRESSION_FLAGS)
         await self._call(_REQUEST, b"")
+        await self.requests.forward()
+        if self._is_compressed:
+            self.ALWAYS_REPLIES = False
+            await super().relay_requests()
+        else:
+            await self._relay_commands()
+
+    async def _relay_commands(self) -> None:
         while True:
-            await self.requests.forward()
             number, body = await _read_packet(self.requests)
             if self._is_uploading:
                 self._is_uploading = bool(body)
-            elif number == 0 and (operation := self._operation_of(body)):
+            elif number:  # a further step of the login
+                await self._call(_REQUEST, b"")
+            elif body == _QUIT:
+                (await self.start_call(_REQUEST)).end(Status.SUCCEEDED, "sent")
+            elif operation := self._operation_of(body):
                 await self._call(operation, body)
+            await self.requests.forward()
 
     async def _call(self, operation: Operation, command: bytes) -> None:
         self.expect_reply(await self.start_call(operation))
@@ -101,6 +118,8 @@ class Mysql(Sequential):
         return None if tag in _WITHOUT_REPLY else _REQUEST
 
     async def read_reply(self) -> bool:
+        if self._is_compressed:
+            return await super().read_reply()
         number, body = await _read_packet(self.replies)
         is_first = bool(self._commands) and number != self._next_number
         self._next_number = (number + 1) % 256
