@@ -94,6 +94,8 @@ class Callers:
         self._reported: dict[str, CallerCounts] = {}
         self._failure_counts: dict[str, Counter[_Failure]] = {}
         """By calling service: the failure counts at the last report, by kind of failure."""
+        self._tcp_calls: dict[str, int] = {}
+        """By calling service: the connections that had succeeded before its calls were counted as HTTP requests."""
         self._reported_at = 0.0
 
     def record_denied_connection(self, source: str, decision: Decision, now: float, port: str = "") -> None:
@@ -177,7 +179,7 @@ class Callers:
             if counts.calls or counts.refusals:
                 failures = _failure_counts(requests) if requests is not None else Counter[_Failure]()
                 failures[_INCOMPLETE] += abandoned  # HttpCounters counts these only once they have ended
-                failures[_connect_failed(errors.failure)] = errors.failures
+                failures[_connect_failed(errors.failure)] += errors.failures
                 self._reported[source] = self._with_failures(counts, failures, instance or destination, now)
         self._reported_at = now
         return tuple(self._reported.values())
@@ -194,9 +196,11 @@ class Callers:
     ) -> CallerCounts:
         errors, last_report = self._errors.get(source) or _CallerErrors(), self._last_reported(source)
         calls, refusals = pair.total if pair is not None else 0, errors.refusals
+        if http is None and pair is not None:
+            self._tcp_calls[source] = max(0, calls - pair.active - errors.failures)
         if http is not None:
             denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REJECTION_ORIGINS)
-            calls = http.latency_count - denied + errors.failures + unanswered
+            calls = self._tcp_calls.get(source, 0) + http.latency_count - denied + errors.failures + unanswered
             refusals += denied
             if protocol == "tcp":  # no protocol is declared; use the detected one
                 protocol = "grpc" if http.grpc_calls else "http"

@@ -157,6 +157,8 @@ class Evidence:
     """For the services in `port_uses`."""
     default_allow: bool = False
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
+    restored_callers: frozenset[str] = frozenset()
+    """The services whose calls were just rejected for a revocation that no longer exists."""
     orders: Sequence[CertificateStatus] = ()
     """The certificates that the servers obtain through ACME."""
     canaries: Sequence[Canary] = ()

@@ -75,7 +75,9 @@ class _Part(msgspec.Struct):
             high = getattr(after, name)
             return max(0.0, float(getattr(last, name) - (low + (high - low) * fraction)) / elapsed_s)
 
-        return rate("calls"), rate("errors"), rate("refusals"), rate("tcp_bytes")
+        calls = rate("calls")
+        errors = min(rate("errors"), calls)  # a connection that times out may have been counted before the window
+        return calls, errors, rate("refusals"), rate("tcp_bytes")
 
     def latency(self) -> tuple[int, ...]:
         """Return the latency histogram for the window."""

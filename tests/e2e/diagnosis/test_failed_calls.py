@@ -245,3 +245,18 @@ async def test_a_hang_is_told_from_an_abort(mesh: SmallMesh, dialect: str, fault
             ]
 
         await poll(remedies, lambda found: advice in str(found))
+
+
+@pytest.mark.parametrize("flag", ["-service=till", "-service-id=till-1"])
+async def test_a_restored_identity_is_no_longer_called_revoked(mesh: SmallMesh, flag: str) -> None:
+    async with orders_in(mesh, "http") as orders:
+        await orders.succeed()
+        await mesh.run("identity", "revoke", flag)
+
+        async def findings() -> list[str]:
+            await orders.call(IMPATIENT_S)
+            return [item["Code"] for item in (await mesh.status())["Troubles"]]
+
+        await poll(findings, lambda found: "caller-revoked" in found)
+        await mesh.run("identity", "restore", flag)
+        assert "is revoked" not in str((await mesh.status())["Troubles"])

@@ -67,7 +67,7 @@ from raftstate.model.rows.catalog import (
     InstanceHealth,
     ServiceInstance,
 )
-from raftstate.model.rows.certificates import CARoots
+from raftstate.model.rows.certificates import CARoots, Revocation
 from raftstate.model.rows.exposed_key import ExposedKey
 from raftstate.model.rows.intention import DENY, Intention
 from raftstate.model.rows.peering import Peering
@@ -193,6 +193,7 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
         unchecked_nodes=[node.node for node in external if any(check.why == NO_AGENT for check in node.checks)],
         sync_nodes=[node.node for node in external if node.node.startswith(SYNC_PREFIX)],
         decisions=decisions,
+        restored_callers=await _restored_callers(collector, traffic),
         canaries=canaries,
         failed_servers=failed_servers,
         default_allow=collector.default_allow,
@@ -407,6 +408,20 @@ async def _decisions(collector: Collector, pairs: Iterable[Pair]) -> dict[tuple[
                 decision = Decision.PER_INSTANCE
             decisions[pair.source, service] = decision
     return decisions
+
+
+async def _restored_callers(collector: Collector, traffic: Traffic) -> frozenset[str]:
+    """See `Evidence.restored_callers`. The rate of rejections outlasts their cause by some seconds."""
+    callers = {pair.source for pair in traffic.pairs if pair.refusal_rate and pair.rejection.code == "revoked"}
+    if not callers:
+        return frozenset()
+    rows = await collector.newer_rows(collector.unfiltered, "connect.revocations", Revocation)
+    if any(row.kind == "serial" and not row.service_id for row in rows):
+        return frozenset()  # that certificate may be any caller's
+    names = {row.service_id or row.value for row in rows}
+    known = {proxy.service for proxy in traffic.proxies}
+    revoked = names | {proxy.service for proxy in traffic.proxies if proxy.instance in names}
+    return frozenset((callers & known) - revoked)
 
 
 def _decision(policy: Policy, caller: Identity, service: str) -> Decision:

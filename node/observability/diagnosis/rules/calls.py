@@ -139,7 +139,7 @@ def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
     text = pair.refused_by.text.rstrip(".")
     rate = pair.refusal_rate
     report = partial(_about, pair, rate=rate)
-    if facts.code == "denied":
+    if facts.code == "denied" or (facts.code == "revoked" and source in evidence.restored_callers):
         return None
     if facts.code == "limited" and facts.entry:
         return report(codes.RATE_LIMITED, reason=text, kind=facts.entry[0], name=facts.entry[-1])

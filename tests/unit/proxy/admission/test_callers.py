@@ -76,3 +76,23 @@ def test_counts_of_several_processes_are_added() -> None:
         CallerCounts("web", "http", 5, 1, 1, 1, (4, 1), 20.0, 15.0),
         CallerCounts("cart", calls=1),
     )
+
+
+def test_the_count_of_calls_continues_when_a_caller_switches_to_http() -> None:
+    callers = Callers()
+    (before,) = callers.report("api", "tcp", [("web", stats(2))], {}, 100.0)
+    http = HttpCounters()
+    for _ in range(3):
+        http.request("GET", 500, 0.002, "app")
+    (after,) = callers.report("api", "http", [("web", stats(3))], {"web": http}, 102.0)
+    assert (after.calls - before.calls, after.errors - before.errors) == (3, 3)
+
+
+def test_a_request_for_a_stopped_app_fails_in_the_report_that_counts_it() -> None:
+    callers = Callers()
+    http = HttpCounters()
+    http.request("GET", 503, 0.002, "app-down")
+    (before,) = callers.report("api", "http", [("web", stats(1))], {"web": http}, 100.0)
+    callers.record_failed_connection("web", "Connection refused")
+    (after,) = callers.report("api", "http", [("web", stats(2))], {"web": http}, 102.0)
+    assert [(item.calls, item.errors) for item in (before, after)] == [(1, 1), (2, 2)]

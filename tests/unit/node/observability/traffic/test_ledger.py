@@ -124,3 +124,12 @@ def test_past_rejections_do_not_reappear(per_s: int) -> None:
         refused.append(pair["RefusalsPerSecond"] > 0)
     assert refused.index(False, 2) < 20
     assert not any(refused[refused.index(False, 2) :]), refused
+
+
+def test_late_failures_do_not_exceed_the_calls_of_the_window() -> None:
+    ledger = Ledger()
+    for now, calls, errors in ((0.0, 50, 0), (10.0, 60, 60)):
+        counts = CallerCounts("web", calls=calls, errors=errors, last_call=now)
+        ledger.record("api-1", "api", SidecarTraffic(since=1.0, callers=(counts,)), now)
+    (row,) = ledger.rows(10.0)
+    assert (row.calls_per_s, row.errors_per_s, row.errors) == (1.0, 1.0, 60)
