@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.api.host_defaults import is_set_up
+from cli.errors import CliError
+from cli.terminal.flags import Args, Flag
 from cli.terminal.output import note
 from node.api.client.address import DEFAULT_ADDRESS
 
@@ -21,6 +23,7 @@ DIR_VARIABLE = "LICTOR_CLUSTER_DIR"
 ADDRESSES_FILE = "run/node-addresses.json"
 """Each node's HTTP address by its name, client agents first."""
 PARTITION_FILE = "run/partition"
+cluster_dir_flag = Flag("dir", f"the cluster's directory (default: {DIR_VARIABLE}, or ./{DEFAULT_DIR})", "DIR")
 
 
 def default_directory() -> Path:
@@ -28,15 +31,26 @@ def default_directory() -> Path:
     return Path(os.environ.get(DIR_VARIABLE) or DEFAULT_DIR)
 
 
-def resolve_address(given: str) -> str:
-    """Return the address for an ``-http-addr`` that may be empty, or the name of a local node."""
-    directory = default_directory()
-    addresses = _addresses(directory)
+def cluster_directory(args: Args) -> Path:
+    """Return the local cluster's directory for a command that may have `cluster_dir_flag`."""
+    return Path(args.text("dir") or default_directory())
+
+
+def resolve_address(given: str, chosen: Path | None = None) -> str:
+    """Return the address for an ``-http-addr`` that may be empty, or the name of a local node.
+
+    ``chosen``: the local cluster's directory, if a flag names it. Raises CliError if that has no cluster.
+    """
+    directory = chosen or default_directory()
     if given:
-        return node_address(given) or given
-    if not addresses:
+        return node_address(given, directory) or given
+    addresses = _addresses(directory)
+    if chosen and not addresses:
+        raise CliError(f"no local cluster in {directory} has a default node. Check -dir, or add -http-addr NODE")
+    if not addresses or (is_set_up() and not chosen):
         return DEFAULT_ADDRESS
-    if is_set_up() or (not os.environ.get(DIR_VARIABLE) and _is_listening(DEFAULT_ADDRESS)):
+    is_named = bool(chosen or os.environ.get(DIR_VARIABLE))
+    if not is_named and _is_listening(DEFAULT_ADDRESS):
         return DEFAULT_ADDRESS
     partition = directory / PARTITION_FILE
     isolated = partition.read_text().split() if partition.exists() else []
@@ -44,14 +58,13 @@ def resolve_address(given: str) -> str:
         if _is_running(directory, name) and _is_listening(addresses[name]):
             _note_once(f"Note: using {name} of the cluster in {directory} ({addresses[name]})")
             return addresses[name]
-    return next(iter(addresses.values())) if os.environ.get(DIR_VARIABLE) else DEFAULT_ADDRESS
+    return next(iter(addresses.values())) if is_named else DEFAULT_ADDRESS
 
 
-def node_address(name: str) -> str:
+def node_address(name: str, directory: Path) -> str:
     """Return the HTTP address of the local cluster's ``NODE`` or ``NODE.DATACENTER``; empty if it has none."""
     if ":" in name or "/" in name:
         return ""
-    directory = default_directory()
     node, _, datacenter = name.partition(".")
     addresses = _addresses(directory)
     if not addresses and (federated := _addresses(directory / (datacenter or "dc1"))):

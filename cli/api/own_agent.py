@@ -12,7 +12,7 @@ from functools import wraps
 from typing import TypeVar
 
 from cli.api.client import Api
-from cli.api.local_nodes import node_address
+from cli.api.local_nodes import cluster_directory, node_address
 from cli.errors import CliError, NoAgent, NoLeader, OnOtherNode, UserFacingError, exit_code_of
 from cli.terminal.flags import Args
 from cli.terminal.output import name_list, one_line
@@ -55,7 +55,7 @@ def needs_own_agent(
 
 def _with_nodes(error: UserFacingError, args: Args, names: Iterable[str], takes_services: bool) -> CliError | None:
     for name in names:
-        if name and name in str(error) and (nodes := _other_nodes(Api.of(args), name, takes_services)):
+        if name and name in str(error) and (nodes := _other_nodes(args, name, takes_services)):
             place = one_line(
                 f"{name} is registered on {name_list(sorted(nodes))}, and this command needs its own agent."
             )
@@ -64,9 +64,9 @@ def _with_nodes(error: UserFacingError, args: Args, names: Iterable[str], takes_
     return None
 
 
-def _other_nodes(api: Api, name: str, takes_services: bool) -> dict[str, bool]:
+def _other_nodes(args: Args, name: str, takes_services: bool) -> dict[str, bool]:
     """Return an instance's nodes, unless this agent has it. The value says whether a node's name is an address."""
-    api = api.copy_with(wait_s=LOOKUP_WAIT_S)
+    api = Api.of(args).copy_with(wait_s=LOOKUP_WAIT_S)
     own = api.agent.services().fetch()
     if name in own or (takes_services and any(row["Service"] == name for row in own.values())):
         return {}
@@ -76,7 +76,8 @@ def _other_nodes(api: Api, name: str, takes_services: bool) -> dict[str, bool]:
     rows = (row for service in services for row in api.catalog.service(service, params).fetch())
     agents = {row["Name"] for row in api.agent.members().fetch()} if services else set()
     return {
-        row["Node"]: row["Address"] in ("127.0.0.1", "::1") and bool(node_address(row["Node"]))
+        row["Node"]: row["Address"] in ("127.0.0.1", "::1")
+        and bool(node_address(row["Node"], cluster_directory(args)))
         for row in rows
         if row["Node"] in agents
     }

@@ -98,10 +98,14 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
     if node.is_server and not _holds_state(node.data_dir):
         reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
+    is_new = not os.path.exists(data_dir.lock_file)
     data_dir.open()
     if config.is_local and os.path.isfile(config.path):
-        with suppress(OSError):  # the node can run without it
-            StateDirectory(node.data_dir).cluster_file.write_bytes(os.fsencode(config.path.absolute()))
+        files = StateDirectory(node.data_dir)
+        with suppress(OSError):  # the node can run without them
+            files.cluster_file.write_bytes(os.fsencode(config.path.absolute()))
+            if is_new:
+                files.removable.touch()
     return data_dir
 
 

@@ -86,6 +86,8 @@ class StateDirectory:
         """Unless a supervisor names another directory."""
         self.cluster_file = path / "cluster-file"
         """In a local cluster: the path of the node's ``cluster.toml``, by which ``lictor cluster`` finds it."""
+        self.removable = path / "removable"
+        """Marks a directory that an agent has created for a local cluster. See ``lictor cluster down -remove``."""
         self.known_servers = path / "servers.json"
         self.cluster_settings = path / "cluster-settings.json"
         """The cluster's settings, for a start without servers."""

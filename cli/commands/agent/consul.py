@@ -22,6 +22,7 @@ from cli.terminal.flags import Args
 from cli.terminal.input.files import files_in, read_object, skipped_files
 from cli.terminal.input.hcl_entry import hcl_to_dict
 from cli.terminal.output import called_as_consul, note
+from cli.terminal.output_files import write_output
 from node.config.consul.this_host import this_host
 from node.config.resolve import Configuration, Source
 from node.errors import NodeError
@@ -191,9 +192,9 @@ def _pid_file(name: str) -> Iterator[None]:
     path = Path(name)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(f"{os.getpid()}\n")
     except OSError as error:
         raise CliError(f"pid_file {name} cannot be written: {error.strerror}") from None
+    write_output(path, [b"%d\n" % os.getpid()])
     try:
         yield
     finally:

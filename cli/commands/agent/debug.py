@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import re
 import tarfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,9 @@ from cli.commands.observe.monitor import log_lines
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note
+from cli.terminal.output_files import is_stdout, write_output
 from node.api.client.subject import Read
+from node.host.files import is_stream
 from node.host.host_tokens import DNS, read_token
 
 DURATION_S = 30.0
@@ -72,18 +74,13 @@ def redacted_text(text: str, secrets: tuple[str, ...] = ()) -> str:
 
 
 class Archive:
-    """A gzipped tar file, written incrementally, with all files in one directory."""
+    """A gzipped tar file, with all files in one directory. It is kept in memory until it is closed."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._root_dir = path.name.removesuffix(".tar.gz")
-        try:
-            self._tar = tarfile.open(path, "x:gz")  # noqa: SIM115 - closed by close()
-            path.chmod(0o600)
-        except FileExistsError:
-            raise UsageError(f"{path} exists. Choose another -output") from None
-        except OSError as error:
-            raise CliError(f"cannot write {path}: {error.strerror}") from None
+        self._content = io.BytesIO()
+        self._tar = tarfile.open(fileobj=self._content, mode="w:gz")  # noqa: SIM115 - closed by close()
 
     def add(self, name: str, text: str) -> None:
         """Add a file."""
@@ -92,22 +89,24 @@ class Archive:
         entry.size = len(data)
         entry.mtime = int(time.time())
         entry.mode = 0o600
-        with self._writing():
-            self._tar.addfile(entry, io.BytesIO(data))
+        self._tar.addfile(entry, io.BytesIO(data))
 
     def close(self) -> None:
-        """Finish and close the archive."""
-        with self._writing():
-            self._tar.close()
+        """Write the archive. Raises UserFacingError."""
+        self._tar.close()
+        write_output(self.path, [self._content.getvalue()], mode=0o600)
 
-    @contextmanager
-    def _writing(self) -> Iterator[None]:
-        """Remove the archive if a write fails: a truncated one cannot be read. Raises UserFacingError."""
-        try:
-            yield
-        except OSError as error:
-            self.path.unlink(missing_ok=True)
-            raise CliError(f"cannot write {self.path}: {error.strerror}") from None
+
+def _archive_path(output: str) -> Path:
+    """Return the path for ``-output``. A mistake is reported now, instead of after the collection."""
+    if is_stream(Path(output)):
+        return Path(output)
+    path = Path(output if output.endswith(".tar.gz") else f"{output}.tar.gz")
+    if os.path.lexists(path):
+        raise UsageError(f"{path} exists. Choose another -output")
+    if not os.access(path.parent, os.W_OK):
+        raise CliError(f"cannot write {path}: its directory is missing or not writable")
+    return path
 
 
 class _LogReader(threading.Thread):
@@ -182,7 +181,8 @@ def debug(args: Args) -> int:
     version = api.agent.version().fetch()
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ")
     output = args.text("output") or f"lictor-debug-{stamp}"
-    archive = Archive(Path(output if output.endswith(".tar.gz") else f"{output}.tar.gz"))
+    archive = Archive(_archive_path(output))
+    report = note if is_stdout(archive.path) else echo
     capture = _Capture(api, archive)
     log = _LogReader(api, "debug")
     try:
@@ -192,6 +192,7 @@ def debug(args: Args) -> int:
             if name in STATIC:
                 capture.json(name, STATIC[name](api))
         if {"metrics", "logs"} & set(capture_names):
+            report(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
             _collect(capture, duration_s, interval_s, metrics="metrics" in capture_names)
         if "logs" in capture_names:
             text = "".join(f"{redacted_text(line, capture.secrets)}\n" for line in list(log.lines))
@@ -206,7 +207,7 @@ def debug(args: Args) -> int:
         archive.add("index.json", _json(index, capture.secrets))
     finally:
         archive.close()
-    echo(f"Saved debug archive: {archive.path}")
+    report(f"Saved debug archive: {archive.path}")
     return 1 if capture.missing else 0
 
 
@@ -223,7 +224,6 @@ def _json(value: Any, secrets: tuple[str, ...]) -> str:
 
 def _collect(capture: _Capture, duration_s: float, interval_s: float, *, metrics: bool) -> None:
     """Sample the metrics now and after each interval until the time is up. Another thread reads the log."""
-    echo(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
     started_at = time.monotonic()
     number = 0
     try:

@@ -9,7 +9,7 @@ from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_bytes, read_object, source_name
 from cli.terminal.output import echo, note, one_line, print_json, print_table
-from cli.terminal.rows import ALWAYS_JSON, print_if_json
+from cli.terminal.rows import ALWAYS_JSON, PRINT_JSON, print_if_json
 from node.errors import Refused
 
 commands = Commands()
@@ -48,12 +48,15 @@ def rotate(args: Args) -> None:
 @commands.add(
     "ca csr",
     Flag("next", "request it for a new root, which `lictor ca install` activates", switch=True),
+    PRINT_JSON,
     *API_FLAGS,
     example="> mesh.csr",
 )
 def csr(args: Args) -> None:
     """Print a request for an external CA to sign the root."""
-    echo(Api.of(args).ca.create_csr(for_next_root=args.boolean("next")), end="")
+    request = Api.of(args).ca.create_csr(for_next_root=args.boolean("next"))
+    if not print_if_json(args, {"CSR": request}):
+        echo(request, end="")
 
 
 def _read_certificates(source: str) -> str:

@@ -35,7 +35,7 @@ def _require_absent(*paths: Path) -> None:
 )
 def create_ca(args: Args) -> None:
     """Create a CA in the current directory."""
-    from node.host.files import write_private, write_public
+    from cli.terminal.output_files import write_output, write_secret
     from node.host.x509 import key_pem
     from node.security.tls.certificates import certificate_pem, generate_ca
 
@@ -46,8 +46,8 @@ def create_ca(args: Args) -> None:
     certificate, private_key = generate_ca(
         utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS)
     )
-    write_private(key, key_pem(private_key))
-    write_public(cert, certificate_pem(certificate))
+    write_secret(key, key_pem(private_key))
+    write_output(cert, [certificate_pem(certificate)], mode=0o644)
     echo(f"==> Saved {cert}")
     echo(f"==> Saved {key}")
 
@@ -72,7 +72,7 @@ def create_cert(args: Args) -> None:
 
     Lictor nodes get their certificates for node-to-node traffic when they join.
     """
-    from node.host.files import write_private, write_public
+    from cli.terminal.output_files import write_output, write_secret
     from node.security.tls.certificates import issue_named_cert
 
     roles = [role for role in ("server", "client", "cli") if args.boolean(role)]
@@ -97,8 +97,8 @@ def create_cert(args: Args) -> None:
             break
     certificate, private_key = issue_named_cert(ca, ca_key, name, names, args.number("days", CERT_DAYS))
     echo(f"==> Using {ca} and {ca_key}")
-    write_private(key, private_key)
-    write_public(cert, certificate)
+    write_secret(key, private_key)
+    write_output(cert, [certificate], mode=0o644)
     echo(f"==> Saved {cert}")
     echo(f"==> Saved {key}")
 

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
 from cli.api.host_defaults import default_token_file
-from cli.api.outage import WAIT_S, explain
+from cli.api.outage import explain
 from cli.commands.check import cluster, host
 from cli.commands.check.diagnosis import diagnosed
 from cli.commands.check.dns import check_dns, check_dns_over_tcp
@@ -246,7 +246,7 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
     def defaults(in_effect: list[str]) -> Iterable[Finding]:
         return cluster.defaults(in_effect, api.config.entries("mesh").fetch() or ())
 
-    status = mesh_status(api.copy_with(wait_s=max(api.wait_s, WAIT_S)))  # an agent that is cut off takes seconds
+    status = mesh_status(api)
     problems = status.get("Troubles", ())
     if any(problem["Cause"] == "quorum" for problem in problems):  # each query would wait for a leader
         api = api.copy_with(wait_s=min(api.wait_s, 1.0))

@@ -8,14 +8,13 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from cli.api.connection import given_token, setting
-from cli.api.local_nodes import DIR_VARIABLE
+from cli.api.local_nodes import DIR_VARIABLE, cluster_dir_flag
 from cli.commands.local import datacenters as datacenter_commands
 from cli.commands.local import down, faults, logs
 from cli.commands.local.leaders import with_former_leader
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
-    cluster_dir_flag,
     dir_argument_of,
     directory_of,
     federation_of,

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from cli.api.local_file import stored_nodes
-from cli.commands.local.selection import cluster_dir_flag, layout_of
+from cli.api.local_nodes import cluster_dir_flag
+from cli.commands.local.selection import layout_of
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.datacenters import remove_all
 from cli.local.cluster.layout import Layout

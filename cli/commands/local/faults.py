@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
+from cli.api.local_nodes import cluster_dir_flag
 from cli.commands.local.leaders import report_successors, with_current_leader, with_former_leader
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
-    cluster_dir_flag,
     dir_argument_of,
     federation_of,
     layout_of,

@@ -9,8 +9,10 @@ from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 
-from cli.commands.local.selection import DIR_AND_TOKEN_FLAGS, federation_of, supervisor_of
-from cli.commands.observe.monitor import show_log, split_lines
+from cli.api.client import API_FLAGS
+from cli.api.local_nodes import cluster_dir_flag
+from cli.commands.local.selection import TOKEN_FLAGS, federation_of, supervisor_of
+from cli.commands.observe.monitor import on_local_node, show_agent_log, show_log, split_lines
 from cli.errors import UsageError
 from cli.local.cluster.datacenters import Target, full_name
 from cli.local.cluster.log_lines import RANKS, fields_of, rank_of
@@ -29,12 +31,22 @@ commands = Commands()
 @commands.add(
     "cluster logs",
     *log_flags(f"how many lines (default {LINES})", "trace"),
-    *DIR_AND_TOKEN_FLAGS,
-    arguments="NAME",
+    cluster_dir_flag,
+    *API_FLAGS,
+    arguments="[NAME]",
     example="-f server-1",
 )
 def logs(args: Args) -> None:
-    """Print the end of the log of a node, a service instance or a gateway."""
+    """Print the end of the log of a node, a service instance or a gateway.
+
+    With -http-addr, it asks that agent instead of reading a file, as lictor logs does.
+    """
+    if args.given("http-addr"):
+        show_agent_log(on_local_node(args))
+        return
+    args.reject((flag for flag in API_FLAGS if flag not in TOKEN_FLAGS and flag.name != "wait"), "needs -http-addr")
+    if not args.positional:
+        raise UsageError("lictor cluster logs: name a node, a service instance or a gateway")
     level = args.text("log-level", "trace").lower()
     if level not in RANKS:
         raise UsageError(f"lictor cluster logs: -log-level must be one of {', '.join(LEVELS)}")
@@ -42,7 +54,8 @@ def logs(args: Args) -> None:
     path = supervisor.layout.log(name)
     process = supervisor.process(name)
     if name in supervisor.names and process and process.state() != DEAD and not process.writes_to(path):
-        show_log(supervisor.api(name, DEFAULT_WAIT_S), args, level=level, lines=LINES)  # lictor agent has started it
+        api = supervisor.api(name, args.seconds("wait", DEFAULT_WAIT_S))
+        show_log(api, args, level=level, lines=LINES)  # lictor agent has started it
         return
     position = path.stat().st_size if path.exists() else 0
     tail = (line for line in supervisor.log_tail(name, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from cli.api.connection import CONNECTION_FLAGS, given_token
-from cli.api.local_nodes import DEFAULT_DIR, DIR_VARIABLE, default_directory
+from cli.api.local_nodes import cluster_dir_flag, cluster_directory, default_directory
 from cli.local.cluster.datacenters import Datacenters, Target, full_name
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.supervisor import Supervisor
-from cli.terminal.flags import Args, Flag
+from cli.terminal.flags import Args
 
 TOKEN_FLAGS = tuple(flag for flag in CONNECTION_FLAGS if flag.name in ("token", "token-file"))
-cluster_dir_flag = Flag("dir", f"the cluster's directory (default: {DIR_VARIABLE}, or ./{DEFAULT_DIR})", "DIR")
 DIR_AND_TOKEN_FLAGS = (cluster_dir_flag, *TOKEN_FLAGS)
 
 
@@ -23,7 +20,7 @@ def layout_of(args: Args) -> Layout:
 
 def directory_of(args: Args) -> Layout:
     """Like `layout_of`, with only what ``lictor cluster up`` has recorded."""
-    return Layout(Path(args.text("dir") or default_directory()))
+    return Layout(cluster_directory(args))
 
 
 def supervisor_of(args: Args) -> Supervisor:

@@ -6,8 +6,9 @@ import codecs
 from collections.abc import Iterable, Iterator
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.local_nodes import cluster_dir_flag, cluster_directory, node_address, resolve_address
 from cli.api.own_agent import needs_own_agent
-from cli.errors import CliError
+from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import JSON_LINES, level_flag, log_flags
 from cli.terminal.output import echo
@@ -44,17 +45,35 @@ def monitor(args: Args) -> int:
 @commands.add(
     "logs",
     *log_flags("how many lines, up to 1000 (default 100)", "info"),
+    cluster_dir_flag,
     *API_FLAGS,
     arguments="[SERVICE]",
     example="-follow -log-level warn edge",
 )
-@needs_own_agent(lambda args: args.positional, takes_services=True)
 def logs(args: Args) -> None:
     """Show the last lines of the log of the agent, or of a sidecar or gateway.
 
     SERVICE names a service, instance or gateway on the host of the agent you connect to. The agent keeps the last 300
-    lines of each proxy, even after it has exited, until the agent restarts.
+    lines of each proxy, even after it has exited, until the agent restarts. With -dir, the agent is one of that local
+    cluster, and a node's name selects that node's own log.
     """
+    show_agent_log(on_local_node(args) if args.given("dir") else args)
+
+
+def on_local_node(args: Args) -> Args:
+    """Give ``-http-addr`` the address of the local cluster's node that the flag or the argument names, or of any."""
+    directory = cluster_directory(args)
+    name = args.text("http-addr")
+    if args.positional and (address := node_address(args.positional[0], directory)):
+        if name and resolve_address(name, directory) != address:
+            raise UsageError(f"{args.positional[0]} and -http-addr {name} are different nodes. Name only one")
+        return args.with_values({"http-addr": address}).with_positional()
+    return args.with_values({"http-addr": resolve_address(name, directory)})
+
+
+@needs_own_agent(lambda args: args.positional, takes_services=True)
+def show_agent_log(args: Args) -> None:
+    """Print the log that an agent keeps of itself, or of the proxy that the argument names."""
     proxy = {"proxy": args.positional[0]} if args.positional else {}
     show_log(Api.of(args), args, level=args.text("log-level", "info"), lines=100, **proxy)
 

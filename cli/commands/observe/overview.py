@@ -34,6 +34,8 @@ WARNING_LEVEL = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
 """Indexed by a problem's severity level."""
+DIAGNOSIS_S = 20.0
+"""Extra time for a diagnosis of the whole mesh. Each of its stages may wait for a node that is paused or cut off."""
 REMOTE_DIAGNOSIS_S = 30.0
 """Extra time for a diagnosis of another datacenter, which takes about 20 round trips to it."""
 NO_SIDECARS = "No service has a sidecar yet. See: lictor connect -help"
@@ -46,15 +48,15 @@ HIDDEN_SIDECARS = (
 T = TypeVar("T")
 
 
-def get_diagnosis(api: Api, read: Read[T]) -> Response[T]:
+def get_diagnosis(api: Api, read: Read[T], takes_s: float = 0.0) -> Response[T]:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
-    return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else 0.0)
+    return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else takes_s)
 
 
 def mesh_status(api: Api, *, objects: bool = False) -> Status:
     """Return the response of ``/v1/mesh/status``, or only ``Error`` if it is unavailable."""
     try:
-        return cast("Status", get_diagnosis(api, api.mesh.status(fresh=True, objects=objects)).json())
+        return cast("Status", get_diagnosis(api, api.mesh.status(fresh=True, objects=objects), DIAGNOSIS_S).json())
     except UserFacingError as error:
         return cast("Status", {"Error": str(error), "Healthy": False})
 

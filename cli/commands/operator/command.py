@@ -12,7 +12,7 @@ from cli.commands.keys import cluster_keys
 from cli.commands.members.removed_hosts import warn_of_remaining_tokens
 from cli.commands.operator import callers
 from cli.commands.operator import federation as replication
-from cli.errors import CliError, UsageError
+from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, go_bool, whole_number
 from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
@@ -56,7 +56,7 @@ def _healthy(server: AutopilotServer | AutopilotStateServer) -> str:
 def list_peers(args: Args) -> None:
     """List the servers.
 
-    Unless all of them are alive, a last column shows the status of each.
+    The table is the Raft configuration. A warning names each server in it that is not alive.
     """
     api = Api.of(args)
     response = api.raft.configuration().fetch()
@@ -70,12 +70,20 @@ def list_peers(args: Args) -> None:
         "Voter": lambda row: _lower(row["Voter"]),
         "RaftProtocol": lambda row: or_dash(row["ProtocolVersion"]),
     }
-    liveness = None if called_as_consul() else api.mesh.nodes().find(absent=(400, 403, 404, 500, 501))
-    states = {row["Node"]: row["State"] for row in liveness["Nodes"]} if liveness else {}
-    if any(states.get(row["Node"], "alive") != "alive" for row in response["Servers"]):
-        columns = {**columns, "Status": lambda row: states.get(row["Node"], "unknown")}
     print_rows(args, response["Servers"], columns)
-    if liveness and liveness["Outage"]:
+    if not called_as_consul():
+        _warn_of_missing_servers(api, {row["Node"] for row in response["Servers"]})
+
+
+def _warn_of_missing_servers(api: Api, servers: set[str]) -> None:
+    try:
+        liveness = api.mesh.nodes().fetch()
+    except UserFacingError:  # Consul and releases up to 0.9.0 lack the route
+        return
+    for row in liveness["Nodes"]:
+        if row["Node"] in servers and row["State"] != "alive":
+            note(one_line(f"Warning: the status of {row['Node']} is {row['State']}"))
+    if liveness["Outage"]:
         note(f"Warning: this agent knows of no leader: {one_line(liveness['Outage'])}")
 
 

@@ -12,6 +12,8 @@ import msgspec
 
 from cli.errors import CliError
 from cli.terminal.output import note
+from cli.terminal.output_files import write_output
+from node.host.files import is_stream
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):
@@ -79,6 +81,8 @@ class Progress:
         return entry.cluster is not None and entry.cluster.matches(self._cluster)
 
     def _read(self) -> list[_Entry]:
+        if is_stream(self._path):
+            raise CliError(f"{self._path} is a device or a pipe. Pass a regular file with -progress FILE")
         try:
             saved = msgspec.json.decode(self._path.read_bytes(), type=list[_Entry] | _Entry)
         except FileNotFoundError:
@@ -94,9 +98,7 @@ class Progress:
             if not entries:
                 self._path.unlink(missing_ok=True)
                 return
-            temporary = self._path.with_name(f".{self._path.name}.new")
-            temporary.write_bytes(msgspec.json.format(msgspec.json.encode(entries)) + b"\n")
-            temporary.replace(self._path)
+            write_output(self._path, [msgspec.json.format(msgspec.json.encode(entries)), b"\n"], mode=0o666)
 
 
 @contextmanager

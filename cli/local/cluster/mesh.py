@@ -24,7 +24,7 @@ from cli.errors import CliError, Rejected, UserFacingError
 from cli.local.cluster.ports import PortsInUse, owner_of
 from cli.local.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
 from cli.local.cluster.record import write_record
-from cli.local.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, NodeStatus, Supervisor
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, NodeStatus, Supervisor, leader_among
 from cli.local.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workloads_of
 from node.host.files import write_private
 from node.host.free_ports import is_free
@@ -34,7 +34,6 @@ from node.processes.sidecar.app_checks import app_check
 from node.processes.sidecar.ready_line import READY, ready_lines
 from node.processes.sidecar.upstreams import environment
 from node.waiting import polls, wait_until
-from raftstate.model.rows.catalog import SERF_HEALTH
 from raftstate.model.rows.ports import ports_from_pairs
 from raftstate.model.values.address import LOOPBACK, host_port
 
@@ -425,15 +424,14 @@ def with_node_health(
     cluster: Supervisor, nodes: Sequence[NodeStatus], workloads: list[WorkloadStatus]
 ) -> list[WorkloadStatus]:
     """Mark the workloads of failed nodes critical, as the catalog does. A cut-off agent's own checks still pass."""
-    leaders = [node for node in nodes if node.raft == "leader"]
-    if not (leaders and workloads):
+    leader = leader_among(nodes)
+    if leader is None or not workloads:
         return workloads
-    leader = max(leaders, key=lambda node: node.term)
     try:
-        checks = cluster.api(leader.name, wait_s=0.0).health.checks("critical", {"stale": ""}).fetch()
+        rows = cluster.api(leader.name, wait_s=0.0).mesh.nodes().fetch()["Nodes"]
     except UserFacingError:
         return workloads
-    failed = {check["Node"] for check in checks if check["CheckID"] == SERF_HEALTH}
+    failed = {row["Node"] for row in rows if row["State"] == "failed"}
     return [
         dataclasses.replace(workload, health="critical")
         if workload.node in failed and workload.health != "-"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.layout import Layout
 from node.host.data_dir import DataDir
+from node.host.directory import StateDirectory
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -65,16 +66,17 @@ def supervisor_paths(layout: Layout, nodes: Iterable[str]) -> Iterator[Path]:
 
 
 def agent_paths(layout: Layout, config: ClusterConfig) -> list[Path]:
-    """Return the nodes' data and keys, if ``data_dir`` is the cluster's directory and agents have run there.
+    """Return the nodes' data and keys, if ``data_dir`` is the cluster's directory and agents have created them.
 
     A directory that has the user's file is a project or a host, and holds more than a local cluster.
+    Releases up to 0.9.0 promised to keep the data of their agents, and did not mark it.
     """
     inside = layout.directory.resolve()
     if config.data_dir.resolve() != inside or config.path.resolve().is_relative_to(inside) or not config.is_local:
         return []
     states = {node.data_dir for node in config.nodes.values()}
     unused = {state for state in states if not DataDir(state).lock_file.exists()}
-    if unused == states:
+    if unused == states or not all(StateDirectory(state).removable.exists() for state in states - unused):
         return []
     return [path for path in _state_paths(config) if path not in unused and inside in path.resolve().parents]
 

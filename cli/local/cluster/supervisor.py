@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -207,9 +208,26 @@ class Supervisor:
 
     def lost_quorum(self) -> str:
         """Return which faults keep the servers from having a quorum; empty if none do."""
-        if missing := self.missing_servers():
-            return servers_down(missing, len(self.servers))
-        return "" if self.connected_nodes() else "neither side of the partition has a majority of the servers"
+        running = {name for name in self.servers if self.state(name) == RUNNING}
+        isolated = set(self.partitioned_nodes())
+        if len(running) == len(self.servers) and not isolated:
+            return ""
+        voters = self._voters(sorted(running - isolated))
+        missing = sorted(voters - running)
+        if 2 * len(missing) >= len(voters):
+            return servers_down(missing, len(voters))
+        if any(2 * len(side & voters) > len(voters) for side in (running - isolated, running & isolated)):
+            return ""
+        return "neither side of the partition has a majority of the servers"
+
+    def _voters(self, asked: Iterable[str]) -> set[str]:
+        """Return the servers that count for the quorum. One that has left or was removed is still in the file."""
+        for server in asked:
+            with suppress(UserFacingError):
+                addresses = self.api(server, 0.0).raft.voters().fetch()
+                if voters := {name for name in self.servers if self.config.nodes[name].rpc_endpoint in addresses}:
+                    return voters
+        return set(self.servers)
 
     def wait_ready(
         self, names: Sequence[str], report: Printer, timeout_s: float = NODES_TIMEOUT_S, *, leader: bool = True

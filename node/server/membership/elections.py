@@ -83,19 +83,21 @@ class Elections:
         names = server_names_in(store, status.members)
         elected_at = time.time() - (self._clock() - self._changed_at)
         election = Election(names.get(replica.id, replica.id), status.term, elected_at)
-        if store.ca_roots.rows:  # otherwise the cluster is new
-            last_write = store.clock_us / 1e6
-            reports = {names.get(id, id): report for id, report in (await self._reports()).items()}
+        is_new_cluster = not store.ca_roots.rows
+        last_write = store.clock_us / 1e6
+        if not is_new_cluster and (by_id := await self._reports()):
+            reports = {names.get(id, id): report for id, report in by_id.items()}
             election = with_outage(election, reports, last_write)
             election = replace(election, previous=names.get(election.previous, election.previous))
         return KVSet(ELECTION_KEY, msgspec.json.encode(election))
 
     async def _reports(self) -> dict[str, LostLeader | None]:
-        """Return what the voters remember, by Raft ID."""
+        """Return what the voters remember, by Raft ID; nothing if only servers of an older release could know it."""
         own = await self.lost_leader(GetLostLeader())
         reports = {self._replica.id: own}
         if own is not None and own["Seconds"] < FAILOVER_S_MAX:
             return reports
+        older = []
 
         async def ask(member: Member) -> None:
             reports[member.id] = None
@@ -105,8 +107,11 @@ class Elections:
                     try:
                         reports[member.id] = await call_server(connection, GetLostLeader(), ASK_TIMEOUT_S)
                     except (Unsupported, Refused):  # up to 0.9.0
-                        reports[member.id] = own
+                        older.append(member.id)
 
         others = [member for member in self._replica.members() if member.voter and member.id != self._replica.id]
         await asyncio.gather(*map(ask, others))
-        return reports
+        known = next(filter(None, reports.values()), None)
+        if older and known is None:
+            return {}
+        return reports | dict.fromkeys(older, known)

@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import re
 import subprocess
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -112,3 +113,26 @@ def test_a_partition_outlasts_restarts_until_the_advised_command():
     wait_until(lambda: "lictor cluster heal" in lictor("status -wait 2s -http-addr client-1", None))
     subprocess.run([*LICTOR, "cluster", "heal"], check=True)
     lictor("kv put -wait 60s -http-addr client-1 color blue")
+
+
+def test_a_server_that_has_left_does_not_count_for_the_quorum():
+    lictor("cluster up -servers 3 -clients 0 -port-offset auto")
+    for name in ("server-2", "server-3"):
+        lictor(f"leave -http-addr {name}")
+    wait_until(lambda: lictor("cluster status -json", None).count('"dead"') == 2)
+    lictor("kv put -http-addr server-1 color blue")
+    assert "quorum is lost" not in lictor("cluster status", 1)
+
+
+def test_both_log_commands_take_a_directory_and_an_address():
+    lictor("cluster up -servers 1 -clients 1 -port-offset auto -dir other")
+    try:
+        for command in ("logs", "cluster logs"):
+            for name in ("server-1", "client-1"):
+                for flags in (name, f"-http-addr {name}", f"-http-addr {name} {name}"):
+                    (ready,) = re.findall("ready: .*", lictor(f"{command} -dir other -wait 5s -n 1000 {flags}"))
+                    assert name in ready
+        assert "using client-1" in lictor("logs -dir other")
+        assert "no local cluster" in lictor("logs -dir missing", 1)
+    finally:
+        lictor("cluster down -dir other")

@@ -38,6 +38,9 @@ class LocalCluster(check.Cluster):
         params = [pair.partition("=")[::2] for pair in query.split("&") if pair]
         return self._supervisor.api(node, 10.0).get(f"/v1/{path}", dict(params)).json()
 
+    def put(self, node, path, body):
+        return self._supervisor.api(node, 10.0).put(f"/v1/{path}", body).json()
+
     def inject(self, step):
         self._stage.cluster(step.action, *step.names)
 

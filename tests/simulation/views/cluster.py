@@ -21,6 +21,8 @@ from tests.simulation.system.network import NETWORK, Packet
 from tests.support.views import check
 from tests.support.views.truth import Step, Truth
 
+RPC_PORT = 8300
+
 
 class SimulatedCluster(check.Cluster):
     def __init__(self, world: World, plan: Plan) -> None:
@@ -44,6 +46,9 @@ class SimulatedCluster(check.Cluster):
     def _all_vote(self, node: str) -> None:
         assert len(self.get(node, "status/peers")) == len(self.truth.servers)
 
+    def _listens(self, node: str) -> bool:
+        return any(key[-1] == RPC_PORT and item.backlog is not None for key, item in self._hosts[node].ports.items())
+
     def _is_cut(self, packet: Packet) -> bool:
         return packet.destination is not None and not self.truth.are_linked(
             packet.source.name, packet.destination.name
@@ -61,6 +66,9 @@ class SimulatedCluster(check.Cluster):
                 return None
             raise
 
+    def put(self, node: str, path: str, body: object) -> Any:
+        return self._hosts[node].put(path, body)
+
     def inject(self, step: Step) -> None:
         for name in step.names:
             services = self._hosts[name].services
@@ -74,6 +82,8 @@ class SimulatedCluster(check.Cluster):
                     services.enable(AGENT, services.disable(AGENT))
                 case "pause":
                     services.enabled[AGENT].process.send_signal(signal.SIGSTOP)
+                    if not self._listens(name):
+                        self.truth.closed.add(name)
                 case "resume":
                     services.enabled[AGENT].process.send_signal(signal.SIGCONT)
 

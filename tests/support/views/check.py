@@ -45,6 +45,9 @@ class Cluster(ABC):
         """Return a route's response; None if a node without a leader says `UNVERIFIED`."""
 
     @abstractmethod
+    def put(self, node: str, path: str, body: object) -> Any: ...
+
+    @abstractmethod
     def inject(self, step: Step) -> None: ...
 
     @abstractmethod
@@ -173,7 +176,8 @@ def status(cluster: Cluster, node: str) -> None:
     output = cluster.run(node, "status -json")
     assert output.code == 0, output
     body = json.loads(output.stdout)
-    assert "Troubles" in body, output
+    if "Error" in body:  # not an AssertionError, which would be retried
+        raise RuntimeError(f"status on {node} has a leader, and gives no diagnosis: {body['Error']}")
     down = {row["Node"] for row in body["Troubles"] if row["Code"] in ("server-down", "agent-down")}
     assert down == _missing(truth), body["Troubles"]
     own = cluster.get(truth.leader, "agent/self")["Member"]
@@ -202,9 +206,8 @@ def list_peers(cluster: Cluster, node: str) -> None:
         _require_outage(truth, node, output.text)
         return
     assert [name for name, row in output.rows.items() if "leader" in row] == [truth.leader], output
-    assert {name for name, row in output.rows.items() if "failed" in row} == _missing(truth) - {*truth.clients}, (
-        output
-    )
+    failed = set(re.findall(r"the status of (\S+) is failed", output.stderr))
+    assert failed == _missing(truth) - set(truth.clients), output
 
 
 def intentions_check(cluster: Cluster, node: str) -> None:
@@ -215,6 +218,13 @@ def intentions_check(cluster: Cluster, node: str) -> None:
     else:
         assert not output.stdout, output
         _require_outage(truth, node, output.stderr)
+
+
+def matrix(cluster: Cluster, node: str) -> None:
+    truth = cluster.truth
+    if node in truth.majority:
+        (row,) = cluster.put(node, "mesh/verdicts", {"Pairs": [["web", "api"]]})
+        assert row["Verdict"] == INTENTIONS[truth.intention].cell, row
 
 
 def why(cluster: Cluster, node: str) -> None:
@@ -234,4 +244,4 @@ def why(cluster: Cluster, node: str) -> None:
         assert output.code == 0, output
 
 
-VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, why)
+VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, matrix, why)

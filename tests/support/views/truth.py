@@ -12,15 +12,17 @@ class Intention(NamedTuple):
     """For ``intentions create``."""
     verdict: str
     """What ``intentions check web api`` prints."""
+    cell: str
+    """What the route behind the matrix returns."""
 
 
 INTENTIONS = {
-    "allow": Intention("-allow web api", "Allowed"),
-    "deny": Intention("-deny web api", "Denied"),
-    "http": Intention("-verb http web api", "Allowed for all HTTP requests"),
-    "get": Intention("-verb GET web api", "Allowed for some HTTP requests"),
-    "instance": Intention("-allow {web} {api}", "Allowed for some instances"),
-    "none": Intention("", "Denied"),
+    "allow": Intention("-allow web api", "Allowed", "allowed"),
+    "deny": Intention("-deny web api", "Denied", "denied"),
+    "http": Intention("-verb http web api", "Allowed for all HTTP requests", "all-http"),
+    "get": Intention("-verb GET web api", "Allowed for some HTTP requests", "some-requests"),
+    "instance": Intention("-allow {web} {api}", "Allowed for some instances", "some-instances"),
+    "none": Intention("", "Denied", "denied"),
 }
 """In each case, an intention from ``*`` denies the other calls to ``api``."""
 
@@ -38,6 +40,8 @@ class Truth:
     clients: list[str]
     stopped: dict[str, str] = field(default_factory=dict)
     """``dead`` or ``paused``, by node."""
+    closed: set[str] = field(default_factory=set)
+    """The nodes whose RPC port is closed: they are dead, or were paused while they started."""
     isolated: tuple[str, ...] = ()
     intention: str = "none"
     leader: str = ""
@@ -68,7 +72,7 @@ class Truth:
             return {"alive" if node in self.majority else "failed"}
         if node == observer or node in self.servers_of(observer):
             return {"alive"}
-        if node in self.servers and self.stopped.get(node) == "dead":
+        if node in self.servers and node in self.closed:
             return {"failed"} if self.are_linked(observer, node) else {"failed", "unknown"}
         return {"unknown"}
 
@@ -91,10 +95,12 @@ class Truth:
         match step.action:
             case "kill":
                 self.stopped[step.names[0]] = "dead"
+                self.closed.add(step.names[0])
             case "pause":
                 self.stopped[step.names[0]] = "paused"
             case "start" | "resume":
                 del self.stopped[step.names[0]]
+                self.closed.discard(step.names[0])
             case "partition" | "heal":
                 self.isolated = step.names
             case "intention":

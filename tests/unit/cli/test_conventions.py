@@ -17,7 +17,7 @@ def test_whatever_lists_or_shows_takes_json():
     verbs = ("List", "Show", "Print", "Export", "Stream", "Estimate", "Check")
     showing = {name for name, command in commands.items() if command.summary.startswith(verbs)}
     without = {name for name in showing if all(flag.name != "json" for flag in commands[name].flags)}
-    assert without == {"ca csr", "completion", "completion names"}  # other programs define these formats
+    assert without == {"completion", "completion names"}  # the shells define these formats
 
 
 @pytest.mark.parametrize(("word", "is_typo"), [("leader", False), ("lead", False), ("level", False), ("leav", True)])
@@ -43,3 +43,9 @@ def test_the_command_for_another_node_has_neither_the_old_address_nor_the_token(
 def test_a_log_file_gives_the_same_json_as_an_agent():
     record = logging.makeLogRecord({"name": "lictor", "levelname": "WARNING", "msg": 'é "€" \\n\n\x1b'})
     assert fields_of(KeyValueFormatter().format(record)) == json.loads(JsonFormatter().format(record))
+
+
+def test_both_log_commands_have_the_same_flags():
+    commands = (load("logs")["logs"], load("cluster")["cluster logs"])
+    first, second = ({(flag.name, *flag.aliases) for flag in command.flags} for command in commands)
+    assert first == second

@@ -5,7 +5,9 @@ import stat
 
 import pytest
 
+from cli.commands.upgrade.progress import ClusterIdentity, Progress
 from cli.errors import UserFacingError
+from cli.main import main
 from cli.terminal.output_files import write_output
 from node.host.files import Unwritable, write_private
 
@@ -48,3 +50,16 @@ def test_a_failed_check_keeps_the_old_file(tmp_path):
     with pytest.raises(UserFacingError, match="new"):
         write_output(tmp_path / "file", [b"new"], mode=0o600, check=reject)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
+
+
+@pytest.mark.parametrize("name", ["ca.pem", "ca-key.pem", "cluster.key"])
+def test_a_new_ca_replaces_no_pipe(tmp_path, name):
+    os.mkfifo(tmp_path / name)
+    main(["tls", "ca", "create", "-dir", str(tmp_path)])
+    assert (tmp_path / name).is_fifo()
+
+
+def test_the_progress_of_an_upgrade_needs_a_regular_file(tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    with pytest.raises(UserFacingError, match="is a device or a pipe"):
+        Progress(tmp_path / "pipe", ["true"], ClusterIdentity("dc1", "", frozenset()), [])

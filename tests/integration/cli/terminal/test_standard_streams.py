@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import resource
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import cli
+from cli.main import main
 from tests.support.api.fake_agent import agent
 
 FILE_BYTES_MAX = 1000
@@ -56,3 +58,15 @@ def test_a_truncated_debug_archive_is_removed(tmp_path: Path) -> None:
         )
     assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
     assert "Error: cannot write capture.tar.gz: File too large" in done.stderr
+
+
+def test_a_debug_archive_is_written_to_a_pipe(tmp_path: Path) -> None:
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    with (
+        agent(lambda n, path: (200, b"{}")) as fake,
+        open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader,
+    ):
+        assert main(["debug", "-capture=agent", f"-output={pipe}", "-http-addr", fake.address]) == 0
+        assert b"index.json" in gzip.decompress(reader.read())
+    assert [path.is_fifo() for path in tmp_path.iterdir()] == [True]

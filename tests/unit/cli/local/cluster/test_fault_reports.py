@@ -31,9 +31,9 @@ def test_only_a_paused_node_is_reported_as_resumed(monkeypatch, capsys):
 
 def test_the_instances_of_a_failed_node_are_critical():
     cluster = Mock()
-    checks = [{"Node": "a", "CheckID": "serfHealth"}, {"Node": "b", "CheckID": "service:other"}]
-    cluster.api().health.checks().fetch.return_value = checks
-    nodes = [SimpleNamespace(name="s", raft="leader", term=1)]
+    rows = [{"Node": "a", "State": "failed"}, {"Node": "b", "State": "alive"}]
+    cluster.api().mesh.nodes().fetch.return_value = {"Nodes": rows}
+    nodes = [SimpleNamespace(name="s", raft="leader", term=1, leader="")]
     workloads = [WorkloadStatus("web", "service", RUNNING, 1, node, 80, "passing", {}, "web") for node in "ab"]
     assert [item.health for item in with_node_health(cluster, nodes, workloads)] == ["critical", "passing"]
     assert with_node_health(cluster, [], workloads) == workloads

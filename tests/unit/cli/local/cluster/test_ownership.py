@@ -13,6 +13,8 @@ from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.supervisor import Supervisor
 from cli.local.cluster.user_config import adopt
 from cli.main import main
+from node.config.file import load_config
+from node.config.state_ownership import open_data_dir
 from tests.support.ports import cluster_offset
 
 OWN = {"data/shop.db", "tls/site.key", "logs/app.log", "run/nginx.pid"}
@@ -93,3 +95,17 @@ def test_the_logs_of_a_failed_chaos_run_replace_nothing():
     _save_artifacts(Path("scratch"), Path("cluster"))
     assert Path("cluster/main.tf").exists()
     assert Path("cluster-2/server-1.log").exists()
+
+
+@pytest.mark.parametrize("is_from_0_9", [False, True])
+def test_the_data_of_an_agent_is_removed_unless_an_older_release_has_created_it(is_from_0_9, capsys):
+    file = Path("cluster.toml")
+    file.write_text(Plan(1, 0, cluster_offset(1, 0)).toml().partition("\n")[2].replace('"data"', '"lictor-data"'))
+    config = load_config(file)
+    if is_from_0_9:
+        create("lictor-data/server-1/lock")
+    open_data_dir(config, config.node("server-1")).close()
+    create("lictor-data/server-1/journal")
+    assert ("lictor-data/server-1/journal" in left_after_removal("lictor-data")) == is_from_0_9
+    output = capsys.readouterr()
+    assert ("This data was kept" in output.err, "its data removed" in output.out) == (is_from_0_9, not is_from_0_9)
