@@ -85,7 +85,7 @@ _QUESTIONS = {
     **dict.fromkeys(("nodes", "servers"), "members"),
 }
 """The commands that show what users look for under these words."""
-_EXPLAINED = ("status", "why", "members", "intentions check", "operator raft list-peers")
+_EXPLAINED = ("status", "why", "members", "history", "intentions check", "operator raft list-peers")
 """If one of these commands gets no result, its error gives the cause."""
 _DISRUPTIVE = ("leave", "force-leave", "expel")
 

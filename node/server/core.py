@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -44,6 +45,7 @@ from node.server.hosts.agent_reports import TokenRequirement
 from node.server.hosts.host_admission import HostAdmission
 from node.server.lifecycle import Lifecycle
 from node.server.membership.elections import Elections
+from node.server.membership.leader_contact import EarlierWrites
 from node.server.membership.new_cluster import is_local_cluster
 from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.authority import MeshCa
@@ -95,6 +97,7 @@ class ServerCore:
 
         self.audit_log = AuditLog(config, node, self.store)
         self.history = Recorder(storage.directory / HISTORY, self.ring, config.history, self.store)
+        self._earlier_writes = EarlierWrites(time.time())
         self.consensus = self._make_consensus(federation)
         self.replica = self.consensus.replica
         self.peers = self.consensus.peers
@@ -162,7 +165,7 @@ class ServerCore:
         return ServerConsensus(
             self.node,
             self.storage,
-            StateMachine(self.history, *audit_logs),
+            StateMachine(self.history, self._earlier_writes, *audit_logs),
             timeout_multiplier=self.limits.raft_multiplier,
             rejection_reason=lambda server, level: self.level.rejection_reason(server, level),
             on_cluster_id=lambda: federation().use_cluster_id(),
@@ -245,7 +248,7 @@ class ServerCore:
             require_agreed_clock=self.consensus.clocks.require_agreed_clock,
             trusted_time=self.trusted_time.now,
             actions=self.actions,
-            elections=Elections(self.replica, self.consensus.peers),
+            elections=Elections(self.replica, self.consensus.peers, self._earlier_writes),
             responds_to_others=self.consensus.responds_to_others,
             is_secondary=self.is_secondary,
             is_throwaway=is_local_cluster(config) or self.options.admission.policy.local_clients,

@@ -67,7 +67,8 @@ def members(rows: Sequence[MemberRow], replaced: Collection[str] = ()) -> Iterat
         yield Finding("agents", OK, f"{pluralize(len(rows), 'agent')}, all alive")
     if unknown:
         yield Finding("agents", WARNING, f"without a leader, these agents' state is unknown: {name_list(unknown)}")
-    yield _versions(rows)
+    else:
+        yield _versions(rows)
 
 
 def _versions(rows: Sequence[MemberRow]) -> Finding:

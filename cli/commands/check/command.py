@@ -248,7 +248,8 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
 
     status = mesh_status(api)
     problems = status.get("Troubles", ())
-    if any(problem["Cause"] == "quorum" for problem in problems):  # each query would wait for a leader
+    is_leaderless = any(problem["Cause"] == "quorum" for problem in problems)
+    if is_leaderless:  # each query would wait for a leader
         api = api.copy_with(wait_s=min(api.wait_s, 1.0))
     checks = {
         "agents": _query("agents", api.agent.members(), agents),
@@ -259,6 +260,9 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
         "sidecars": _query("sidecars", api.mesh.traffic(), partial(cluster.sidecars, now=now)),
         "processes": cluster.processes(status),
     }
+    if is_leaderless:
+        for name in ("nodes", "defaults", "sidecars"):
+            checks[name] = iter([Finding(name, SKIPPED, "unknown without a leader")])
     for name, measured in checks.items():
         yield from diagnosed(name, measured, problems)
     if not is_local:

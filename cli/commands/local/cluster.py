@@ -298,7 +298,7 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
     example="-watch",
 )
 def status(args: Args) -> int:
-    """Show the status of every node, service and gateway (exit code 1 if one is not running)."""
+    """Show the status of every node, service and gateway (exit code 1 if one is dead)."""
     if args.boolean("watch"):
         watch(supervisors_of(args), as_json=args.boolean("json"))
         return 0

@@ -24,7 +24,7 @@ class Election(Wire, frozen=True):
     """The last contact with ``previous``, or else the last write. It is 0 in a new cluster."""
     was_quorum_lost: bool = False
     absent: tuple[str, ...] = ()
-    """After a lost quorum: the servers that were started in that time, or that still do not respond."""
+    """After a lost quorum: the servers that were started or resumed in that time, or that still do not respond."""
 
 
 class LostLeader(TypedDict):
@@ -32,9 +32,12 @@ class LostLeader(TypedDict):
 
     ID: str
     Seconds: float
+    WasPaused: bool
 
 
 class GetLostLeader(OperatorRpc[LostLeader | None], frozen=True):
     """Return the last leader that one server has lost; None if it has lost none since its start."""
 
     spec = Spec("raft.lost_leader", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
+    term: int
+    """The new leader's."""

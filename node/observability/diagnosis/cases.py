@@ -68,6 +68,7 @@ class Case(StrEnum):
 
     # Why calls fail
     ABORTED = "aborted"
+    BLACKHOLE = "blackhole"
     APP_DOWN = "app-down"
     NO_INSTANCE = "no-instance"
     DIALED_INSTANCE = "dialed-instance"

@@ -45,6 +45,8 @@ def _election_changes(election: Election) -> Iterator[RowChange]:
             yield RowChange(h.RAFT, "server", "absent", node=name, detail=f"{name} was down or cut off", time=since)
         length = gap if election.previous else f"at most {gap}"
         yield RowChange(h.RAFT, "quorum", "regained", detail=f"after {length} without a leader", time=election.time)
+    elif election.previous == election.leader:
+        text += f", after {gap} without a leader"
     elif election.previous:
         text += f", {gap} after the last contact with {election.previous}"
     yield RowChange(h.RAFT, "leader", "elected", node=election.leader, detail=text, time=election.time)

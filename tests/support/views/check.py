@@ -62,6 +62,8 @@ def play(cluster: Cluster, seed: int, narrate: Callable[[str], None]) -> None:
     """The cluster has no faults before and after."""
     rng = random.Random(seed)
     truth = cluster.truth
+    previous_outage = _last_outage(cluster, truth.servers[0])
+    had_outage = False
     for _ in range(ROUNDS):
         for number in range(rng.randint(1, 3)):
             step = truth.draw(rng, may_write=not number)
@@ -69,9 +71,20 @@ def play(cluster: Cluster, seed: int, narrate: Callable[[str], None]) -> None:
             _take(cluster, step, rng)
         views = [partial(view, cluster, node) for node in truth.running for view in VIEWS]
         cluster.require(*_settling(cluster), [*views, cluster.check_processes])
+        had_outage |= not truth.majority
     for step in truth.repairs():
         _take(cluster, step, rng)
-    cluster.require(*_settling(cluster))
+    recorded = [partial(outage_in_history, cluster, node, previous_outage) for node in truth.nodes if had_outage]
+    cluster.require(*_settling(cluster), recorded)
+
+
+def _last_outage(cluster: Cluster, node: str) -> int:
+    entries = cluster.get(node, "history?object=raft/quorum&limit=1")["Entries"]
+    return entries[0]["Index"] if entries else 0
+
+
+def outage_in_history(cluster: Cluster, node: str, previous: int) -> None:
+    assert _last_outage(cluster, node) > previous, cluster.run(node, "history -prefix raft/ -limit 3").text
 
 
 def _settling(cluster: Cluster) -> list[list[Callable[[], None]]]:
@@ -189,7 +202,7 @@ def check(cluster: Cluster, node: str) -> None:
     output = cluster.run(node, "check -wait 3s")
     if node not in truth.majority:
         assert output.code, output
-        assert not re.search("all alive| leads ", output.text), output
+        assert not re.search("all alive| leads |no sidecars", output.text), output
         _require_outage(truth, node, output.text)
         return
     missing = re.search(r"agents are missing: (.*)|all alive", output.stdout)
@@ -220,6 +233,11 @@ def intentions_check(cluster: Cluster, node: str) -> None:
         _require_outage(truth, node, output.stderr)
 
 
+def history(cluster: Cluster, node: str) -> None:
+    if node not in cluster.truth.majority:
+        _require_outage(cluster.truth, node, cluster.run(node, "history -wait 1s").stderr)
+
+
 def matrix(cluster: Cluster, node: str) -> None:
     truth = cluster.truth
     if node in truth.majority:
@@ -244,4 +262,4 @@ def why(cluster: Cluster, node: str) -> None:
         assert output.code == 0, output
 
 
-VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, matrix, why)
+VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, matrix, why, history)

@@ -61,6 +61,10 @@ ALLOW_CASES = {
 """How to allow calls. A plain intention would override permissions, and open every path."""
 _WATCH_5XX = "check the application's log, and watch the failing requests: lictor tap {service!q} -status 5xx"
 _STOP_TEST = "to stop the test early: lictor config delete -kind request-tests -name {name!q}"
+_BLACKHOLED = {
+    Case.BLACKHOLE: "a test black-holes connections to {service}; to stop it: lictor config delete -kind "
+    "request-tests -name {service!q}, or in a local cluster: lictor cluster heal"
+}
 _ELSEWHERE = {
     Case.REMOTE: "check {remote_name} and its log in {place}",
     Case.ENVOY: "check that the application is running and listens on its registered port, and check its log and "
@@ -219,7 +223,8 @@ APP_NOT_RESPONDING = Code(
     "app-not-responding", "errors", STOPPED, _ERRORS,
     "unless clients disconnected early, the application may be hung, or a firewall may block its port: check its log "
     "and the firewall, or restart it; to watch its calls: lictor tap {service!q}",
-    _ELSEWHERE | {Case.ABORTED: "the application closes or resets the connections: " + _CHECK_ABORTS}, _APP_FAILS,
+    _ELSEWHERE | _BLACKHOLED | {Case.ABORTED: "the application closes or resets the connections: " + _CHECK_ABORTS},
+    _APP_FAILS,
 )
 APP_ERRORS = Code(
     "app-errors", "errors", STOPPED, _ERRORS, _WATCH_5XX,
@@ -420,7 +425,7 @@ NO_RESPONSE = Code(
     "{calls} get no response" + _EVIDENCE,
     "{service} or its sidecar may be hung or stopped, or a firewall may block a port: check their logs and the "
     "firewall, or restart them",
-    explained_by=_UNANSWERED, is_vague=True,
+    _BLACKHOLED, explained_by=_UNANSWERED, is_vague=True,
 )
 NO_REMOTE_RESPONSE = Code(
     "no-remote-response", "errors", STOPPED, NO_RESPONSE.text, _ELSEWHERE[Case.REMOTE],

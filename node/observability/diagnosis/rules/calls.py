@@ -20,7 +20,7 @@ from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import Ejection
 from raftstate.model.proxy import traffic
 from raftstate.model.proxy.observations import ABANDONED, CLOSED_EARLY, INTERRUPTED
-from raftstate.model.proxy.request_tests import RESET_MARKER, merged_mirror_counts
+from raftstate.model.proxy.request_tests import BLACKHOLE, RESET_MARKER, merged_mirror_counts
 from raftstate.model.proxy.traffic import RefusalKind
 from raftstate.model.proxy.transparent import BLOCK_REASONS, MESH_ONLY
 from raftstate.model.rows.catalog import GATEWAYS
@@ -221,6 +221,8 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
     case = _error_case(last.failure, is_external=is_external, has_protocol=bool(kind))
     if code is codes.APP_NOT_RESPONDING and _are_aborted(evidence, pair):
         case = Case.ABORTED
+    if code is codes.APP_NOT_RESPONDING and is_blackholed(evidence, pair.source, service):
+        case = Case.BLACKHOLE
     if code is codes.FAULT_INJECTED:
         name = service
     if code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair):
@@ -239,6 +241,17 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         kind=kind,
         name=name,
         case=ports or location_of(evidence, service) or case,
+    )
+
+
+def is_blackholed(evidence: Evidence, source: str, service: str) -> bool:
+    """Whether an active test black-holes some of the connections between two services."""
+    if not any(proxy.active_tests for proxy in evidence.traffic.proxies_of(service)):
+        return False
+    names = {source, *(proxy.instance for proxy in evidence.traffic.proxies_of(source))}
+    faults = evidence.entries.get(("request-tests", service), {}).get("Connections") or ()
+    return any(
+        item.get("Action") == BLACKHOLE and names.intersection(item.get("Callers") or names) for item in faults
     )
 
 

@@ -186,7 +186,7 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             context = f"no local instance of {service} is available, so calls depend on {join_names(remote)}"
             yield replace(finding, severity=WARNING).within(context)
         else:
-            yield replace(finding, others=len(down) - 1).within(_impact(finding, first, has_port=has_port))
+            yield replace(finding, others=len(down) - 1).within(_impact(finding, first, down, has_port=has_port))
 
 
 @rule
@@ -211,14 +211,17 @@ def starting_applications(evidence: Evidence) -> Iterator[Finding]:
             )
 
 
-def _impact(finding: Finding, instance: InstanceStatus, *, has_port: bool) -> str:
-    """Describe what it means for a service that all of its instances are down like this one."""
+def _impact(finding: Finding, instance: InstanceStatus, down: Sequence[InstanceStatus], *, has_port: bool) -> str:
+    """Describe what it means for a service that all of its instances are down. The finding is about ``instance``."""
     service = finding.subject.service
     is_last_resort = finding.cause == "unhealthy" and not instance.unready_reason
     if is_last_resort or instance.keeps_serving:
         return f"no instance of {service} is healthy"  # sidecars still call them
     if finding.cause == "sidecar" and not has_port:
         return f"{service} cannot reach its upstreams"
+    nodes = sorted({item.node for item in down if item.agent_error and not item.check_error})
+    if nodes and not instance.agent_error:  # sidecars outlive their agents
+        return f"calls to {service} fail unless its sidecars on {join_names(nodes)} still run"
     return f"nobody can call {service}"
 
 

@@ -23,7 +23,7 @@ from node.observability.diagnosis.evidence import APP_REJECTIONS, Decision, Evid
 from node.observability.diagnosis.findings import STOPPED, Code, Finding
 from node.observability.diagnosis.remedies import how_to_allow, location_of, stated_cause, stated_decision
 from node.observability.diagnosis.rules import complete_rule, percent, rule
-from node.observability.diagnosis.rules.calls import ERRORS_MIN, has_errors, severity_of, upstreams_of
+from node.observability.diagnosis.rules.calls import ERRORS_MIN, has_errors, is_blackholed, severity_of, upstreams_of
 from node.observability.diagnosis.rules.configuration import external_gateways
 from node.observability.traffic.pairs import Pair
 from proxy.message import local_reply
@@ -294,7 +294,8 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
         return code, dict(zip(("kind", "name", "setting"), timeout, strict=True))
     if reason == ABANDONED and destination:
         code = codes.NO_REMOTE_RESPONSE if split_qualified_name(destination)[1] else codes.NO_RESPONSE
-        return code, {"case": location_of(evidence, destination) or Case.USUAL}
+        case = Case.BLACKHOLE if is_blackholed(evidence, streak.source, destination) else Case.USUAL
+        return code, {"case": location_of(evidence, destination) or case}
     if reason == CLOSED_EARLY and evidence.traffic.uses_envoy(streak.source):
         return codes.NO_RESPONSE, {}  # Envoy does not report which side has ended the connection
     if reason in (CLOSED_EARLY, INTERRUPTED) and destination:

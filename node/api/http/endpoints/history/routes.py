@@ -9,6 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.api.http.endpoints.audit_log import limit_parameter, time_parameter
+from node.api.http.endpoints.liveness import outage_of
 from node.api.http.requests.context import COMMAND, FILTER, OPERATOR_WRITE, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.history import HistoryListing, UndoResult
@@ -16,6 +17,8 @@ from node.api.http.responses.respond import json_response
 from node.backend.acl.tokens import caller_token
 from node.backend.protocol import history_rpcs as rpcs
 from node.backend.protocol.declarations import call_operator
+from node.errors import NoLeader
+from node.observability.liveness.roster import NO_SERVER
 from raftstate.entries import KINDS
 
 OBJECTS_MAX = 64
@@ -53,6 +56,9 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
         _switch(request, "brief"),
         rpcs.VERSION,
     )
+    outage = "" if query.stale else await outage_of(ctx)
+    if outage not in ("", NO_SERVER):  # no election can help, and the search would wait for its whole timeout
+        raise NoLeader(f"No cluster leader: {outage}", lost_quorum=True)
     entries = msgspec.convert(await call_operator(ctx.unfiltered, query), rpcs.Entries)
     if not entries.version and (query.before or query.author or query.selector.search):
         raise older_leader("neither search the history nor page through it")

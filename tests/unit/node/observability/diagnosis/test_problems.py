@@ -10,6 +10,7 @@ import pytest
 
 from node.observability.diagnosis.evidence import Decision, Servers
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem
+from raftstate.model.proxy.observations import ABANDONED
 from raftstate.model.proxy.request_tests import MirrorCounts
 from raftstate.model.rows.catalog import (
     CRITICAL,
@@ -361,3 +362,17 @@ def test_an_invalid_response_from_an_external_service_suggests_tls_origination()
     egress = meshes.sidecar("egress") | {"Outside": [{"Service": "api", "Trouble": "", "CertificateExpires": ""}]}
     (one,) = found(traffic=meshes.traffic([pair], [egress]))
     assert one.remedy.startswith("if it expects TLS, set its CAFile and SNI")
+
+
+def test_an_instance_whose_agent_is_cut_off_may_still_get_calls() -> None:
+    stopped = [app("db"), sidecar("db", output="disconnected")]
+    problems = found(instances=[*stopped, app("db", "n2", silent=True), sidecar("db", "n2")])
+    assert problems[0].text.startswith("calls to db fail unless its sidecars on n2 still run")
+
+
+def test_the_app_is_not_blamed_for_an_injected_black_hole() -> None:
+    pair = meshes.pair("web", "api", 5.0, errors=5.0) | {"FailureReason": ABANDONED}
+    traffic = meshes.traffic([pair], [meshes.sidecar("api") | {"Tested": "connections are black-holed"}])
+    for callers, advice in (([], "lictor cluster heal"), (["web"], "lictor cluster heal"), (["cron"], "may be hung")):
+        entries = {("request-tests", "api"): {"Connections": [{"Action": "blackhole", "Callers": callers}]}}
+        assert advice in found(traffic=traffic, entries=entries)[0].remedy

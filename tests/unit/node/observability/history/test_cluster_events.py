@@ -26,7 +26,8 @@ from raftstate.acl import DENY_ALL
 )
 def test_an_outage_begins_when_the_last_server_lost_its_leader(lost_s, events):
     reports = {
-        name: seconds and {"ID": "c", "Seconds": seconds} for name, seconds in zip("abc", lost_s, strict=False)
+        name: seconds and {"ID": "c", "Seconds": seconds, "WasPaused": False}
+        for name, seconds in zip("abc", lost_s, strict=False)
     }
     election = with_outage(Election("a", 2, 100.0), reports, last_write=10.0)
     changes = reserved_key_changes(SimpleNamespace(key=ELECTION_KEY, value=msgspec.json.encode(election)))

@@ -1,0 +1,85 @@
+"""When a server last had a working leader, which dates the start of an outage. Pure.
+
+After a pause, a follower reads the heartbeats that have queued up, and a leader sends a few before it steps down. So
+after a pause, or a leader's return in the same term, contact counts only once it has lasted for `SETTLED_S`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from node.backend.protocol.election_rpcs import LostLeader
+from raftstate.state.store import Store
+
+TICK_S = 0.5
+PAUSE_S_MIN = 2.0
+SETTLED_S = 1.5
+
+
+class LeaderContact:
+    """Follows the leaders that one server sees. Times are monotonic."""
+
+    def __init__(self, now: float) -> None:
+        self.changed_at = now
+        self._ticked_at = now
+        self._resumed_at = -math.inf
+        self._leader: str | None = None
+        self._term = 0
+        """That of the last leader."""
+        self._lost: tuple[str, float] | None = None
+        """The previous leader, and when this server last heard from it."""
+        self._gap = (-math.inf, -math.inf)
+        """The start and the end of the last interruption in this term."""
+
+    def tick(self, now: float) -> None:
+        """Call this every `TICK_S`, so that a pause of the process is noticed."""
+        if now - self._ticked_at > PAUSE_S_MIN:
+            self._gap = (self._settled(self._ticked_at), now)
+            self._resumed_at = now
+        self._ticked_at = now
+
+    def change(self, leader: str | None, term: int, heard_at: float, now: float) -> None:
+        """Record another leader, or none. ``heard_at``: Raft's last contact with any leader."""
+        self.tick(now)
+        if self._leader is not None:
+            self._lost = (self._leader, self._settled(heard_at))
+        if leader is not None and term != self._term:
+            self._term = term
+            self._gap = (-math.inf, -math.inf)
+        elif leader is not None and self._lost is not None:
+            self._gap = (self._lost[1], now)
+        self._leader = leader
+        self.changed_at = now
+
+    def _settled(self, heard_at: float) -> float:
+        start, end = self._gap
+        return min(start, heard_at) if heard_at < end + SETTLED_S else heard_at
+
+    def before(self, term: int, now: float) -> LostLeader | None:
+        """Return the leader that was lost before a term's election; None if this server does not know."""
+        if self._lost is None or (self._leader is not None and self._term < term):
+            return None
+        leader, heard_at = self._lost
+        end = self.changed_at if self._leader is not None else now
+        return {"ID": leader, "Seconds": end - heard_at, "WasPaused": self._resumed_at > heard_at}
+
+
+class EarlierWrites:
+    """Observes the state machine for the last write before this server's start. Times are since the epoch."""
+
+    def __init__(self, started_at: float) -> None:
+        self._started_at = started_at
+        self.last_at = 0.0
+
+    def read(self, store: Store) -> None:
+        """Take the store's time, unless a newer write has set it."""
+        if (written_at := store.clock_us / 1e6) < self._started_at:
+            self.last_at = written_at
+
+    def applied(self, store: Store, envelope: Any, value: Any, refusal: Any, size: int) -> None:
+        """See Observer.applied."""
+        self.read(store)
+
+    def replaced(self, index: int, backup: Any) -> None:
+        """See Observer.replaced. A snapshot's time is read at the election."""
