@@ -39,6 +39,8 @@ IN_OTHER_FILES = {
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/local_cluster/test_cluster_from_file.py",
     Advice("cluster._START_LOCAL", "cluster heal"): "tests/e2e/local_cluster/test_any_node.py",
+    Advice("calls._BLACKHOLED", "cluster heal"): "tests/e2e/local_cluster/test_any_node.py",
+    Advice("calls._BLACKHOLED", "config delete"): "tests/e2e/local_cluster/test_any_node.py",
     Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/trust/test_future_root.py",
     Advice("paths.TARGET_NOT_EXPORTED", "services export"): "tests/e2e/datacenters/test_peer_routing.py",
     Advice("instances.REDIRECTION_MISSING", "connect redirect-traffic"): "tests/hosts/test_permissive.py",

@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 
 from cli.local.cluster.layout import Plan
 from node.host.installation import LICTOR
-from tests.support.nodes.processes import running
+from tests.support.nodes.processes import ROOT, running
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S, wait_until
 
@@ -136,3 +137,16 @@ def test_both_log_commands_take_a_directory_and_an_address():
         assert "no local cluster" in lictor("logs -dir missing", 1)
     finally:
         lictor("cluster down -dir other")
+
+
+def test_both_advised_commands_end_a_black_hole():
+    command = json.dumps([sys.executable, str(ROOT / "examples/echo_server.py")])
+    Path("cluster.toml").write_text(f'[services.api]\ncommand = {command}\n[services.web]\nupstreams = ["api"]\n')
+    lictor("cluster up -config cluster.toml -servers 1 -clients 0 -port-offset auto")
+    lictor("intentions create -http-addr server-1 web api")
+    delete = ["config", "delete", "-kind", "request-tests", "-name", "api", "-http-addr", "server-1"]
+    for advice in (["cluster", "heal"], delete):
+        lictor("cluster fault -blackhole web api")
+        wait_until(lambda: "black-holed" in lictor("status -http-addr server-1"))
+        lictor(" ".join(advice))
+        wait_until(lambda: "All is well" in lictor("status -http-addr server-1"))
