@@ -41,6 +41,12 @@ def mixes_service_spellings(difference: Difference) -> bool:
     return _mixes(difference, SERVICES)
 
 
+def chain_mixes_spellings(difference: Difference) -> bool:
+    """One of the services that the differing responses name is spelled in two ways."""
+    words = re.findall(r"\w+", f"{difference.steps[-1]} {difference.expected} {difference.actual}".lower())
+    return _mixes(difference, [name for name in SERVICES if name in words])
+
+
 def token_meets_service_spellings(difference: Difference) -> bool:
     return is_limited(difference) and _mixes(difference, SERVICES)
 
@@ -67,6 +73,11 @@ def moves_node_ids(difference: Difference) -> bool:
 
 def respells_node_with_id(difference: Difference) -> bool:
     return _mixes(difference, [name for name, id in _node_ids(str(difference.steps[-1])) if id])
+
+
+def repeats_node_in_other_case(difference: Difference) -> bool:
+    body = difference.steps[-1].body
+    return f'"Node": "{body["Node"].swapcase()}", "Address": "{body["Address"]}"' in _text(difference)
 
 
 def _check_owners(step: Step) -> Iterator[tuple[str, str]]:
@@ -103,9 +114,25 @@ def token_reads_in_transaction(difference: Difference) -> bool:
 
 
 def token_writes_catalog_in_transaction(difference: Difference) -> bool:
-    return is_limited(difference) and bool(
-        re.search(r'"(Service|Check)": {"Verb": "(?!get)', str(difference.steps[-1]))
+    """Lictor may allow more only for the operations whose service it takes from the stored rows."""
+    step = difference.steps[-1]
+    operations = [(kind, item) for operation in step.body for kind, item in operation.items()]
+    if "denied -> 200" not in difference.name:
+        return step.is_limited and any(
+            kind in ("Service", "Check") and item["Verb"] != "get" for kind, item in operations
+        )
+    denied = [operations[int(number)] for number in re.findall(r"'OpIndex': (\d+)", difference.expected)]
+    return bool(denied) and all(
+        kind in ("Service", "Check") and ("delete" in item["Verb"] or "ServiceID" in item[kind])
+        for kind, item in denied
     )
+
+
+def writes_once_locked_key(difference: Difference) -> bool:
+    locks = re.findall(r'kv/([^?\s]*)\?\S*acquire=|"lock", "Key": "([^"]*)"', _text(difference))
+    locked = {"".join(groups) for groups in locks}
+    locked |= {step.path.removeprefix("kv/") for step in difference.steps if step.kind.startswith("expiry")}
+    return not locked.isdisjoint(re.findall(r'(?:kv/|"Key": ")([^?"\s]*)', str(difference.steps[-1])))
 
 
 def may_meet_hidden_service(difference: Difference) -> bool:

@@ -58,9 +58,10 @@ DELIBERATE = (
     Deliberate(
         "ACL rules see a node in its stored spelling. A write in another spelling needs the permissions for both.",
         "A rule for `N2` must not give access to `n2`.",
-        r"^(catalog|session|txn)[^:]*: (200 -> denied|denied -> 200)"
+        r"^(catalog|session|txn)[^:]*: 200 -> denied.*(node|session):(read|write)"
+        r"|^(catalog deregister|session (renew|destroy))[^:]*: denied -> 200"
         r"|^(catalog|health|session|query execute)[^:]*: \.(body(\.Nodes?|\.Services|\.\*)?|header) (missing|extra)"
-        r"|^dns",
+        r"|^dns \w+ \w+: (rcode [03] -> rcode [03]|\.body\S* (\w+ )?(missing|extra))",
         when.token_meets_node_spellings,
     ),
     Deliberate(
@@ -72,16 +73,16 @@ DELIBERATE = (
     Deliberate(
         "A discovery chain, and the validation of a write, use a service's entries under every spelling.",
         "Consul finds some of them, depending on the spelling by which it has reached the service.",
-        r"^chain: "
-        r"|^(write|delete) \S+: (200 -> refused|refused -> 200).*(protocol|subset|circular)",
-        when.mixes_service_spellings,
+        r"^chain: (\.body\.Chain\.(StartNode|Protocol|(Nodes|Targets)\.\*\S*) |refused -> 200)"
+        r"|^(write|delete) \S+: (200 -> refused|refused -> 200).*(protocol|(a|no) subset|circular)",
+        when.chain_mixes_spellings,
     ),
     Deliberate(
         "Intentions that differ in case are separate objects. Each denies calls in every spelling, but allows "
         "them only in its own.",
         "Certificates and ACL rules distinguish case, so `db` and `DB` may have different owners.",
         r"^intention (authorize|check): \.body missing"
-        r"|^intention match: \.body\.\* "
+        r"|^intention match: \.body\.\* (missing|extra)"
         r"|^intention create: refused -> 200.*(duplicate|more than once)"
         r"|^(intention (put|exact|create)|\w+ service-intentions): (\.state|\.body|200 -> absent)",
         when.mixes_service_spellings,
@@ -172,7 +173,7 @@ DELIBERATE = (
         "Writing the same value to a key that has been locked leaves its `ModifyIndex` unchanged.",
         "In Consul, only the reset of `LockIndex` advances it.",
         r"\.ModifyIndex differs",
-        when.has("acquire=", '"lock"'),
+        when.writes_once_locked_key,
     ),
     Deliberate(
         "A session shows its `Checks` as part of `NodeChecks`.",
@@ -192,8 +193,13 @@ DELIBERATE = (
         "A part of an entry that no call uses is not validated, such as a split of weight 0, or the protocol of "
         "a name that only redirects. `lictor config write` warns about a missing subset there.",
         "Earlier releases accepted it. The write that puts it to use is validated.",
-        r"^(write|delete) \S+: refused -> 200.*(subset|circular|inconsistent protocols|does not permit advanced)",
+        r"^(write|delete) \S+: refused -> 200.*((a|valid) subset|circular|inconsistent protocols|does not permit advanced)",
         when.has('"Weight": 0', "Failover", "Redirect"),
+    ),
+    Deliberate(
+        "A splitter may name a destination twice.",
+        "Its weights are added.",
+        r"^write service-splitter: refused -> 200.*split destination occurs more than once",
     ),
     Deliberate(
         "A write is rejected if it breaks the chain of any service.",
@@ -237,7 +243,7 @@ DELIBERATE = (
         "In a transaction, a service or check needs the permissions that it needs in `catalog/register` and "
         "`deregister`. So `node:write` can delete it.",
         "Consul checks the service name in the request, which need not be the stored one.",
-        r"^txn[^:]*: (200 -> denied|denied -> 200|\.body\.Results extra)",
+        r"^txn[^:]*: (200 -> denied.*(node|service):write|denied -> 200|\.body\.Results extra)",
         when.token_writes_catalog_in_transaction,
     ),
     Deliberate(

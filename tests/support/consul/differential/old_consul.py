@@ -23,6 +23,12 @@ ONLY_IN_OLD_CONSUL = (
         when.respells_node_with_id,
     ),
     Deliberate(
+        "A registration that changes only the spelling of its node needs no `node:write`.",
+        "`RegisterRequest.ChangesNode` compared exact names.",
+        r"^catalog register: denied -> 200",
+        when.repeats_node_in_other_case,
+    ),
+    Deliberate(
         "`catalog/services` omits the instances on hidden nodes.",
         "`Catalog.ListServices` filtered only by service.",
         r"^catalog/services: \.body\S* missing",
