@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cli.commands.upgrade.changes_0_10_proxies import envoy_routes, newly_matching_rules
 from cli.commands.upgrade.hidden_nodes import tokens_with_hidden_nodes
+from cli.commands.upgrade.negated_filters import subsets_with_negated_filters
 from cli.commands.upgrade.rules import Rule
 from cli.commands.upgrade.spellings import (
     denials_for_other_spellings,
@@ -16,6 +17,7 @@ RULES: tuple[Rule, ...] = (
     entries_for_other_spellings,
     denials_for_other_spellings,
     tokens_with_hidden_nodes,
+    subsets_with_negated_filters,
     newly_matching_rules,
     envoy_routes,
 )

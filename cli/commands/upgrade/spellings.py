@@ -23,6 +23,8 @@ def objects_that_differ_in_case(inventory: Inventory) -> Iterator[Affected]:
         for name in stored:
             if others := _others(spellings, [name]):
                 change = f"it differs only in case from {others}; each is kept under its own name"
+                if kind == "service":
+                    change += ", but a denial of calls to either needs intention:write on both"
                 yield Affected(kind, name, change, "if they are meant to be the same, keep only one")
 
 

@@ -13,11 +13,10 @@ from node.backend.acl.catalog_sync import is_plain, or_catalog_sync
 from node.backend.acl.permissions import BELOW, Permission, intention_permission, node_write, service_write
 from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
-from raftstate.entries import KINDS, BadEntry, check_entry
+from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.entries.any_case import ANY_CASE_KINDS
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
-from raftstate.model.rows.intention import AUDIT, MODE_KEY
-from raftstate.model.values.name_case import name_key
+from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
@@ -176,13 +175,28 @@ async def check_permissions(node: str, check_id: str, stored: StoredRows) -> lis
 
 async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> list[Permission]:
     row = command.intention
-    if not command.resolve:  # the name is a service name, even if it is also an instance ID
-        return [intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
-    permissions = {await _destination(stored, row.destination_name, row.destination_service)}
-    existing = await stored.query("intentions.get", {"id": row.id}) if row.id else None
+    if command.resolve:
+        own = await _destination(stored, row.destination_name, row.destination_service)
+    else:  # the name is a service name, even if it is also an instance ID
+        own = intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)
+    permissions = [own]
+    if row.action != ALLOW or row.permissions or row.jwt or row.ports:
+        permissions += await _to_deny_other_spellings(own.name, stored)
+    existing = await stored.query("intentions.get", {"id": row.id}) if row.id and command.resolve else None
     if existing:  # an intention that moves needs the permissions for both destinations
-        permissions.add(await _destination(stored, existing["DestinationName"], existing["DestinationService"]))
-    return list(permissions)
+        permissions.append(await _destination(stored, existing["DestinationName"], existing["DestinationService"]))
+    return list(dict.fromkeys(permissions))
+
+
+async def _set_entry_jwt(command: c.SetEntryJwt, stored: StoredRows) -> list[Permission]:
+    others = await _to_deny_other_spellings(command.service, stored) if command.jwt else []
+    return [intention_permission(command.service, WRITE), *others]
+
+
+async def _to_deny_other_spellings(destination: str, stored: StoredRows) -> list[Permission]:
+    """A denial applies to every spelling of its destination, so it needs the permission for each registered one."""
+    others = await stored.spellings_of_service(destination) - {destination}
+    return [intention_permission(name, WRITE) for name in sorted(others)]
 
 
 async def _delete_intention(command: c.DeleteIntention, stored: StoredRows) -> list[Permission]:
@@ -210,6 +224,8 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: S
     permissions += [service_write(name) for name in others]
     if not isinstance(command, c.SetConfigEntry):
         return permissions
+    if command.kind == INTENTIONS:
+        permissions += await _to_deny_other_spellings(command.name, stored)
     if command.kind not in KINDS:
         return permissions  # the state machine rejects it
     if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions
@@ -224,10 +240,10 @@ async def _other_spellings(kind: str, name: str, stored: StoredRows) -> list[str
     """Return the other names that an entry affects: of the entry that it replaces, and of registered services."""
     if kind not in ANY_CASE_KINDS or not await stored.ignores_case():
         return []
-    names = {row["ServiceName"] for row in await stored.query("catalog.service", {"service": name})}
+    names = await stored.spellings_of_service(name)
     if replaced := await stored.query("config.get", {"kind": kind, "name": name}):
         names.add(replaced["Name"])
-    return sorted(other for other in names - {name} if name_key(other) == name_key(name))
+    return sorted(names - {name})
 
 
 def _destinations(command: c.SetConfigEntry) -> list[str]:
@@ -354,7 +370,6 @@ STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     c.SetClusterIpRoutes: lambda command: tuple(
         or_catalog_sync([Permission("mesh", WRITE)], SYNC_PREFIX + command.cluster)
     ),
-    c.SetEntryJwt: lambda command: (intention_permission(command.service, WRITE),),
     c.KVDeleteTree: lambda command: (Permission("key", WRITE, command.prefix, BELOW),),
     **dict.fromkeys(
         (c.SetCAConfig, c.Revoke, c.RevokeOnNode, c.Unrevoke), lambda command: (Permission("operator", WRITE),)
@@ -370,6 +385,7 @@ STATE_DEPENDENT_PERMISSIONS: dict[type, Lookup] = {
     c.DeregisterCheck: _deregister_check,
     c.UpsertIntention: _upsert_intention,
     c.DeleteIntention: _delete_intention,
+    c.SetEntryJwt: _set_entry_jwt,
     c.SessionCreate: _create_session,
     c.SessionDestroy: _session,
     c.SessionRenew: _session,

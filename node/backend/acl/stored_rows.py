@@ -10,6 +10,7 @@ import msgspec
 from node.errors import Unsupported
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
+from raftstate.model.values.name_case import name_key
 
 if TYPE_CHECKING:
     from raftstate.state.store import Store
@@ -57,6 +58,11 @@ class StoredRows:
         found = await self.query("catalog.node", {"node": node})
         return str(found["Node"]["Node"]) if found else node
 
+    async def spellings_of_service(self, service: str) -> set[str]:
+        """Return the spellings under which a service has instances."""
+        rows = await self.query("catalog.service", {"service": service})
+        return {row["ServiceName"] for row in rows if name_key(row["ServiceName"]) == name_key(service)}
+
     async def ignores_case(self) -> bool:
         """Whether a write may change what is stored under another spelling."""
         try:
@@ -93,6 +99,10 @@ class LocalRows(StoredRows):
 
     async def spelling_of_node(self, node: str) -> str:
         return self._store().nodes.spellings.find(node)
+
+    async def spellings_of_service(self, service: str) -> set[str]:
+        table = self._store().services
+        return {name for name in table.spellings.of(service) if name in table.by_name}
 
     async def node_of_session(self, id: str) -> str | None:
         session = self._store().sessions.rows.get(id)

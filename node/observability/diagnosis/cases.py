@@ -58,6 +58,7 @@ class Case(StrEnum):
 
     # Which intention denies the calls
     EXACT = "exact"
+    OTHER_SPELLING = "other-spelling"
     INSTANCE = "instance"
     PERMISSIONS = "permissions"
     DENY_PERMISSION = "deny-permission"

@@ -88,11 +88,14 @@ def test_the_preview_names_them(tmp_path: Path, capsys: pytest.CaptureFixture[st
             old.call("PUT", "catalog/register", {"Node": node, "Address": "127.0.0.9", "Service": {"Service": name}})
             old.call("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": protocol})
         old.call("PUT", "config", {"Kind": "service-resolver", "Name": "Db"})
+        filters = {"changed": 'Checks.Status != "critical"', "same": 'not Checks.Status == "a" and Service.Port != 1'}
+        for name, text in filters.items():
+            old.call("PUT", "config", {"Kind": "service-resolver", "Name": name, "Subsets": {"up": {"Filter": text}}})
         for source, action in (("web", "deny"), ("api", "allow")):
             old.call("PUT", f"connect/intentions/exact?source={source}&destination=db", {"Action": action})
         token = old.call("PUT", "acl/token", {"NodeIdentities": [{"NodeName": "n2", "Datacenter": "dc1"}]})
         assert main(["upgrade", "-dry-run", "-json", "-http-addr", old.address, "-token", ROOT]) == 0
     assert {f"{row['Kind']} {row['Name']}" for row in json.loads(capsys.readouterr().out)["Changes"]} == {
         "node n2", "node N2", "service db", "service DB", "service-defaults db", "service-defaults DB",
-        "service-resolver Db", "intention web => db", f"token {token['AccessorID']}",
+        "service-resolver Db", "service-resolver changed", "intention web => db", f"token {token['AccessorID']}",
     }  # fmt: skip

@@ -13,7 +13,7 @@ from node.backend.fairness.scheduler import BATCH_ROWS, batches
 from node.backend.state_reads.large_results import LargeResults, Version
 from node.backend.state_reads.live_views import View
 from node.backend.state_reads.views import canonical
-from raftstate.model.rows.catalog import Check, InstanceHealth
+from raftstate.model.rows.catalog import CatalogService, Check, InstanceHealth, Node
 from raftstate.model.rows.intention import Intention
 
 T = TypeVar("T")
@@ -23,7 +23,11 @@ Order = tuple[Any, Callable[[Any], Any]]
 _INSTANCES: Order = (InstanceHealth, attrgetter("service.id", "service.node"))
 _CHECKS: Order = (Check, attrgetter("node", "check_id"))
 _INTENTIONS: Order = (Intention, lambda row: (-row.precedence, row.destination_name, row.source_name))
-_ORDERS = {
+_FLAT_INSTANCES: Order = (CatalogService, attrgetter("service_id", "node"))
+_ORDERS: dict[str, Order] = {
+    "catalog.nodes": (Node, attrgetter("node")),
+    "catalog.service": _FLAT_INSTANCES,
+    "catalog.connect": _FLAT_INSTANCES,
     "health.service": _INSTANCES,
     "health.connect": _INSTANCES,
     "health.node": _CHECKS,

@@ -100,7 +100,11 @@ NO_INTENTION = Code(
 )
 DENIED_BY_INTENTION = Code(
     "denied-by-intention", "denied", REFUSED, "denied by intention {intention}",
-    _CREATE, {Case.EXACT: _CREATE + " -replace"},
+    _CREATE,
+    {
+        Case.EXACT: _CREATE + " -replace",
+        Case.OTHER_SPELLING: "a denial applies to every spelling, so delete it: lictor intentions delete {pair!q}",
+    },
 )
 DENIED_BY_PORTS = Code(
     "denied-by-ports", "denied", REFUSED, "the call to {port} is denied by intention {intention}: {reason}",

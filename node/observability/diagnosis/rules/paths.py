@@ -27,6 +27,7 @@ from raftstate.model.proxy.sidecar import CALLER_HUNG, NOT_RELAYED, RELAY_TIMEOU
 from raftstate.model.rows.intention import peer_reference
 from raftstate.model.values.clusters import describe_cluster, qualified_name, split_qualified_name
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.pod_identity import is_pod_identity
 
 _CERTIFICATE_CAUSES = (
@@ -247,6 +248,10 @@ def denial(path: Path) -> Finding:
             intention=intention,
             reason=verdict.reason,
             pair=verdict.sides,
+        )
+    if verdict.sides != (source, service) and name_key(intention) == name_key(f"{source} => {service}"):
+        return codes.DENIED_BY_INTENTION(
+            case=Case.OTHER_SPELLING, intention=intention, service=service, pair=verdict.sides
         )
     case = Case.EXACT if verdict.sides == (source, service) else Case.USUAL
     return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service, target=target)

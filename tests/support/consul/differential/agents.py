@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -40,9 +41,9 @@ def comparison(directory: Path, consul: str = "") -> Iterator[Comparison]:
             started.call("PUT", "config", {"Kind": "mesh", "NewDefaults": dict.fromkeys(OPT_INS, False)})
         return started
 
-    with ExitStack() as reference, ExitStack() as lictor:
+    with ExitStack() as reference, ExitStack() as lictor, ThreadPoolExecutor(1) as thread:
         yield Comparison(
-            partial(start, reference, "reference", program), partial(start, lictor, "lictor", LICTOR), table
+            partial(start, reference, "reference", program), partial(start, lictor, "lictor", LICTOR), table, thread
         )
 
 

@@ -10,6 +10,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Executor
 from functools import partial
 from typing import Any
 
@@ -60,7 +61,11 @@ def _how(expected: Any, actual: Any) -> str:
 
 
 class Comparison:
-    def __init__(self, new_reference: Start, new_lictor: Start, table: Sequence[Deliberate]) -> None:
+    def __init__(
+        self, new_reference: Start, new_lictor: Start, table: Sequence[Deliberate], thread: Executor
+    ) -> None:
+        """``thread`` calls the reference, so that both products work at once."""
+        self._thread = thread
         self._new_reference = new_reference
         self._new_lictor = new_lictor
         self.reference = new_reference()
@@ -139,10 +144,14 @@ class Comparison:
         """Consul's cache may stay outdated for days, so a cached read must reach the reference's plain result."""
         number = len(self._done)
         plain = step._replace(path=step.path.removesuffix("cached"))
-        return self._differences(step, self.reference.run(plain, number), self.lictor.run(step, number))
+        expected = self._thread.submit(self.reference.run, plain, number)
+        actual = self.lictor.run(step, number)
+        return self._differences(step, expected.result(), actual)
 
     def _states(self, step: Step) -> list[Difference]:
-        return self._differences(step, self.reference.state(step), self.lictor.state(step))
+        expected = self._thread.submit(self.reference.state, step)
+        actual = self.lictor.state(step)
+        return self._differences(step, expected.result(), actual)
 
     def _differences(self, step: Step, expected: Json, actual: Json) -> list[Difference]:
         found = []

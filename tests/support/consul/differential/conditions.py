@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 
 from tests.support.consul.differential.difference import Difference
-from tests.support.consul.differential.steps import AGENT, NODES, SERVICES, Step
+from tests.support.consul.differential.steps import AGENT, NODES, SERVICES, Json, Step
 
 
 def has(*texts: str) -> Callable[[Difference], bool]:
@@ -113,18 +113,23 @@ def token_reads_in_transaction(difference: Difference) -> bool:
     return is_limited(difference) and '"Verb": "get' in str(difference.steps[-1])
 
 
+def _denied_operations(difference: Difference) -> list[tuple[str, Json]]:
+    """Return the kind and body of each operation that one of the products has rejected."""
+    numbers = re.findall(r"'OpIndex': (\d+)", f"{difference.expected} {difference.actual}")
+    return [pair for number in numbers for pair in difference.steps[-1].body[int(number)].items()]
+
+
+def only_denies_absence_checks(difference: Difference) -> bool:
+    return {item["Verb"] for _, item in _denied_operations(difference)} == {"check-not-exists"}
+
+
 def token_writes_catalog_in_transaction(difference: Difference) -> bool:
     """Lictor may allow more only for the operations whose service it takes from the stored rows."""
-    step = difference.steps[-1]
-    operations = [(kind, item) for operation in step.body for kind, item in operation.items()]
-    if "denied -> 200" not in difference.name:
-        return step.is_limited and any(
-            kind in ("Service", "Check") and item["Verb"] != "get" for kind, item in operations
-        )
-    denied = [operations[int(number)] for number in re.findall(r"'OpIndex': (\d+)", difference.expected)]
-    return bool(denied) and all(
+    if not (is_limited(difference) and re.search(r'"(Service|Check)": {"Verb": "(?!get)', str(difference.steps[-1]))):
+        return False
+    return "denied -> 200" not in difference.name or all(
         kind in ("Service", "Check") and ("delete" in item["Verb"] or "ServiceID" in item[kind])
-        for kind, item in denied
+        for kind, item in _denied_operations(difference)
     )
 
 

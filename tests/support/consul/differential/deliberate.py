@@ -65,7 +65,7 @@ DELIBERATE = (
         when.token_meets_node_spellings,
     ),
     Deliberate(
-        "An entry needs the permissions for each stored or registered spelling of its service.",
+        "An entry or a denial needs the permissions for each stored or registered spelling of its service.",
         "A rule for `db` must not change the traffic of `DB`.",
         r"^(write|delete|read) service-\w+: 200 -> (denied|absent)",
         when.token_meets_service_spellings,
@@ -80,9 +80,9 @@ DELIBERATE = (
     Deliberate(
         "Intentions that differ in case are separate objects. Each denies calls in every spelling, but allows "
         "them only in its own.",
-        "Certificates and ACL rules distinguish case, so `db` and `DB` may have different owners.",
+        "Certificates and ACL rules distinguish case, so an allow must not extend to another identity.",
         r"^intention (authorize|check): \.body missing"
-        r"|^intention match: \.body\.\* (missing|extra)"
+        r"|^intention match: \.body\.\* (missing|extra|differs)"
         r"|^intention create: refused -> 200.*(duplicate|more than once)"
         r"|^(intention (put|exact|create)|\w+ service-intentions): (\.state|\.body|200 -> absent)",
         when.mixes_service_spellings,
@@ -193,7 +193,7 @@ DELIBERATE = (
         "A part of an entry that no call uses is not validated, such as a split of weight 0, or the protocol of "
         "a name that only redirects. `lictor config write` warns about a missing subset there.",
         "Earlier releases accepted it. The write that puts it to use is validated.",
-        r"^(write|delete) \S+: refused -> 200.*((a|valid) subset|circular|inconsistent protocols|does not permit advanced)",
+        r"^(write|delete) \S+: refused -> 200.*((a|valid) subset|circular|inconsistent protocols|permit advanced)",
         when.has('"Weight": 0', "Failover", "Redirect"),
     ),
     Deliberate(
@@ -238,6 +238,12 @@ DELIBERATE = (
         "A missing result would shift the positions of the others.",
         r"^txn[^:]*: 200 -> (denied.*:read|refused.*doesn)",
         when.token_reads_in_transaction,
+    ),
+    Deliberate(
+        "A transaction's `check-not-exists` needs `key:read`. Consul requires `key:write`.",
+        "It changes nothing, and reveals no more than a read.",
+        r"^txn[^:]*: denied -> 200",
+        when.only_denies_absence_checks,
     ),
     Deliberate(
         "In a transaction, a service or check needs the permissions that it needs in `catalog/register` and "

@@ -17,6 +17,12 @@ INTENDED = (
         when.mixes_service_spellings,
     ),
     Deliberate(
+        "Writing it now needs the permissions for both",
+        "Otherwise a rule for one spelling could cut off another.",
+        r"^write service-intentions: \w+ -> denied.*intention:write",
+        when.token_meets_service_spellings,
+    ),
+    Deliberate(
         "`catalog/services` omits the instances on nodes that the token may not read",
         "It closes a hole.",
         r"^catalog/services: (\.body\S* missing|\.header extra)",
@@ -26,6 +32,7 @@ INTENDED = (
         "`intentions/match`, `session/node`, `health/ingress` and DNS missed names in another case",
         "Other reads found them.",
         r"^(intention match|session read|health/ingress/): \.(body(\.\*)?|header) extra"
+        r"|^intention match: \.body\.\* differs \| \{\}"
         r"|^dns (service|connect) \w+: rcode 3 -> rcode 0",
         when.mixes_spellings,
     ),
@@ -36,9 +43,9 @@ INTENDED = (
         when.asks("passing", "node-meta"),
     ),
     Deliberate(
-        "did not report that ACLs hid a gateway",
-        "The other lists report it.",
-        r"^health/ingress/: \.header extra",
+        "misreported whether ACLs hid a gateway",
+        "The header described the service's sidecars.",
+        r"^health/ingress/: \.header ",
         when.is_limited,
     ),
     Deliberate(

@@ -114,15 +114,17 @@ class Product:
         self._rules[holder] = body.pop("Rules", "")
         self._clone = ""
         self._grants += 1
-        for name in (
-            self._rules if self.is_old else (holder,)
-        ):  # Consul 1.7 keeps merged rules in its cache of policies
-            policy = {"Name": name, "Rules": f"# {self._grants}\n{self._rules[name]}"}
-            self.call("PUT", f"acl/policy/{self._policies[name]}", policy)
+        for name in self._rules if self.is_old else ():  # Consul 1.7 keeps merged rules in its cache of policies
+            self._put_policy(name, "")
         if holder == "role":
             self.call("PUT", f"acl/role/{self._role}", body | {"Name": "role"})
         else:
             self.call("PUT", f"acl/token/{self._token['AccessorID']}", body | {"Roles": [{"ID": self._role}]})
+        for name in self._rules if self.is_old else (holder,):
+            self._put_policy(name, self._rules[name])
+
+    def _put_policy(self, name: str, rules: str) -> None:
+        self.call("PUT", f"acl/policy/{self._policies[name]}", {"Name": name, "Rules": f"# {self._grants}\n{rules}"})
 
     def erase(self) -> None:
         """Delete what steps have written, except for permissions."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -153,3 +154,31 @@ async def test_the_proxies_of_a_hidden_service_are_an_empty_list(tmp_path: Path)
         token = await token_with(node.backend, 'node_prefix "" { policy = "read" }')
         for kind in ("connect", "ingress"):
             assert await get(node, f"/v1/health/{kind}/web", token) == []
+
+
+async def test_a_denial_needs_the_permission_for_each_registered_spelling(tmp_path: Path) -> None:
+    exact = "/v1/connect/intentions/exact?source=web&destination=DB"
+    row = {"SourceName": "api", "DestinationName": "DB", "Action": "deny"}
+    denials = (
+        (exact, {"Action": "deny"}),
+        (exact, {"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/a"}}]}),
+        ("/v1/batch", [{"Verb": "set", "Intention": row}]),
+        ("/v1/config", {"Kind": "service-intentions", "Name": "DB", "Sources": [{"Name": "*", "Action": "deny"}]}),
+    )
+    rule = 'service "DB" { policy = "write" intentions = "write" } '
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/catalog/register", instance("n2", "db"))
+        one = await token_with(node.backend, rule)
+        both = await token_with(node.backend, rule + rule.lower())
+        await put(node, exact, {"Action": "allow"}, one)
+        for path, body in denials:
+            assert "Permission denied" in (await ask(node, "PUT", path, one, json=body))[1], body
+            await put(node, path, body, both)
+
+
+async def test_cached_catalog_lists_are_sorted(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        for name in "ba":
+            await put(node, "/v1/catalog/register", instance(name, "web"))
+            for path in ("/v1/catalog/nodes", "/v1/catalog/service/web"):
+                await eventually(partial(node.get, f"{path}?cached"), equals=await node.get(path))

@@ -99,6 +99,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     ("denied", {"verdict": Verdict(False)}, "no intention allows web to call api", "create -from web -to api"),
     ("denied", {"verdict": Verdict(False, ("web", "api"))}, "denied by intention web => api", "-replace"),
+    ("denied", {"verdict": Verdict(False, ("WEB", "api"))}, "denied by intention WEB => api", "delete WEB api"),
     (
         "denied",
         {"verdict": Verdict(False, ("web", "api"), True, "no permission covers it"), "request": ("GET", "/x")},
