@@ -50,7 +50,7 @@ def main() -> int:
         ]
         kind = ReleaseComparison if args.release == "beside" else Comparison
         comparison = kind(*map(stack.enter_context, meshes))
-        for done, seed in enumerate(seeds, 1):
+        for done, seed in enumerate(sorted(seeds, key=protocol_of), 1):
             if args.verbose:
                 print(*map(json.dumps, Scenario(seed).entries), Scenario(seed).health, sep="\n")
             if found := comparison.differences(seed):

@@ -17,11 +17,11 @@ from tests.support.proxy_comparison.model import Fate, Model
 from tests.support.proxy_comparison.scenario import ADMIN_TOKEN, CALLERS, GATEWAY, Scenario, protocol_of
 from tests.support.proxy_comparison.wire import Headers, Outcome, Request, body_of, comparable
 
-CONCURRENT_REQUESTS = 4
+CONCURRENT_REQUESTS = 8
 REPETITIONS_MAX = 60
 """Splitters are random, so a request is repeated until each pairing has shown the outcomes of all others."""
-_WITHOUT_OBSTACLE = ("nothing", "route", "errors")
-"""What ``why`` may say of an allowed request. The errors are those of other requests."""
+_WITHOUT_OBSTACLE = ("nothing", "route", "errors", "token")
+"""What ``why`` may say of an allowed request. The last two describe earlier requests."""
 
 
 class Comparison:

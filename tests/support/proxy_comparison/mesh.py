@@ -124,21 +124,21 @@ class PairedMesh:
         app_cluster = "config_dump?resource=dynamic_active_clusters&name_regex=local_app"
         self._wait_for_text(INSTANCES, app_cluster, f'"{MARK_S + self._runs}s"')
         self._wait_for_text(CALLERS, "clusters", f"run{self._runs}-")
-        wait_until(self._is_settled, what="the Envoys' update")
+        self._wait_until_settled()
 
     def wait_for_inbound(self, service: str, text: str) -> None:
         """Wait until a service's Envoys have a text in their configuration. That change cuts their calls."""
         envoys = [name for name in self.admin_ports if name.startswith(service)]
         assert envoys
         self._wait_for_text(envoys, "config_dump?resource=dynamic_listeners", text)
-        wait_until(self._is_settled, what="the Envoys' update")
+        self._wait_until_settled()
 
     def wait_for_agent(self) -> None:
         """Wait until the Envoys have reconnected to a restarted agent, and have drained what it has replaced."""
         path = "stats?filter=control_plane.connected_state"
         self._wait_for_text(self.admin_ports, path, ": 1")
         wait_until(self.is_healthy)
-        wait_until(self._is_settled, what="the Envoys' update")
+        self._wait_until_settled()
 
     def _wait_for_text(self, envoys: Iterable[str], path: str, text: str) -> None:
         def shows_text(envoy: str) -> bool:
@@ -153,9 +153,13 @@ class PairedMesh:
         ) as reply:
             return str(reply.read().decode())
 
-    def _is_settled(self) -> bool:
+    def _wait_until_settled(self) -> None:
+        for envoy in self.admin_ports:
+            wait_until(partial(self._is_settled, envoy), what=f"the update of {envoy}")
+
+    def _is_settled(self, envoy: str) -> bool:
         path = "stats?type=Gauges&filter=_manager.*(warming|draining)"
-        return not any(re.search(": [1-9]", self._admin(envoy, path)) for envoy in self.admin_ports)
+        return not re.search(": [1-9]", self._admin(envoy, path))
 
     def is_healthy(self) -> bool:
         return all(check["Status"] == "passing" for check in self.api.agent.checks().fetch().values())

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+from itertools import compress
+
 from cli.compiled import ROOT
 from tests.support.proxy_comparison import faults
-from tests.support.proxy_comparison.compare import REPETITIONS_MAX, Comparison, described, first_difference
+from tests.support.proxy_comparison.compare import (
+    CONCURRENT_REQUESTS,
+    REPETITIONS_MAX,
+    Comparison,
+    described,
+    first_difference,
+)
 from tests.support.proxy_comparison.intended import Change, change_after, change_of, may_eject
 from tests.support.proxy_comparison.mesh import PairedMesh, Pairing, pairings_of
 from tests.support.proxy_comparison.model import Model
@@ -42,8 +51,12 @@ class ReleaseComparison(Comparison):
         model = Model(scenario, default_allow=self._mesh.default_allow)
         calls = [(request, pairing) for request in scenario.requests for pairing in pairings_of(request)]
         # An ejection would change the outcomes of later requests.
-        for request, pairing in sorted(calls, key=lambda call: may_eject(model, *call)):
-            if self._change(model, request, pairing) and (text := self._change(model, request, pairing)):
+        last = [call for call in calls if may_eject(model, *call)]
+        first = [call for call in calls if call not in last]
+        with ThreadPoolExecutor(CONCURRENT_REQUESTS) as pool:
+            suspects = list(compress(first, pool.map(lambda call: self._change(model, *call), first)))
+        for request, pairing in suspects + last:
+            if text := self._change(model, request, pairing):
                 found.append(described(request, f"{pairing}: {text}"))
         return found
 
