@@ -97,5 +97,7 @@ class AppHttp1Connection(Http1Connection):
         super()._reply(reply if isinstance(self._channel, MuxStream) else reply.marked_for_envoy(), close=close)
 
     def _bad_gateway(self, failure: str) -> None:
+        is_abandoned = self._exchange is not None and self._exchange.is_abandoned
         super()._bad_gateway(failure)
-        self._caller.report_bad_response(failure)
+        if not is_abandoned:  # many apps close their side once the client has
+            self._caller.report_bad_response(failure)

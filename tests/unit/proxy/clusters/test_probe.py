@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from proxy.clusters.probe import probe_instance
+from raftstate.model.proxy.observations import ABANDONED_MIN_S
 from raftstate.model.proxy.sidecar import Endpoint, ProbeResult
 from raftstate.model.rows.certificates import Leaf, Revocation
 from tests.support.ports import free_ports
@@ -78,6 +79,28 @@ async def test_an_invalid_response_is_explained_in_the_502_and_the_next_probe(an
         assert (await _try(mesh, server.endpoint, mesh.ca.leaf("other", "other-1"))).cause == "denied"
         ((status, _, _),) = await ask(client, post)
         assert status == 200
+        assert (await _try(mesh, server.endpoint)).cause == ""
+
+
+async def test_an_app_is_not_blamed_for_closing_after_its_caller_has_given_up() -> None:
+    received = asyncio.Event()
+
+    async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        received.set()
+        await reader.read()
+        writer.close()
+
+    async with Mesh() as mesh:
+        client, server, _ = await mesh.pair(app)
+        await server.push(self=msgspec.structs.replace(server.sidecar.config.self, protocol="http"))
+        reader, writer = await client.dial()
+        writer.write(b"POST / HTTP/1.1\r\nHost: backend\r\nContent-Length: 0\r\n\r\n")
+        await received.wait()
+        await asyncio.sleep(2 * ABANDONED_MIN_S)
+        writer.write_eof()
+        await reader.read()
+        writer.close()
         assert (await _try(mesh, server.endpoint)).cause == ""
 
 
