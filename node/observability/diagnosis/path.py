@@ -78,7 +78,7 @@ class Path(Wire, frozen=True):
     routed_by: str = ""
     """The entry that routes them there."""
     subset: str = ""
-    """The subset that calls go to, if there is exactly one."""
+    """The subset that calls go to, if there is exactly one. If all are empty, it is the first."""
     callees: tuple[InstanceStatus, ...] = ()
     """Instances that calls may go to."""
     is_external: bool = False

@@ -98,6 +98,11 @@ async def _with_both_sidecars(stand: Stand) -> None:
     )
     async with stand.node.http.delete(f"{stand.node.url}/v1/config/service-splitter/api") as done:
         assert done.status == 200
+    resolver = {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": subsets}
+    empty = {"Subsets": dict.fromkeys(subsets, subsets["v2"]), "Failover": {"v1": {"ServiceSubset": "v2"}}}
+    await put("/v1/config", resolver | empty)
+    await stand.expect("route", "routed to subset v1 of api, which has no instances", "web", "api")
+    await put("/v1/config", resolver)
 
 
 async def _with_an_older_callee(stand: Stand, asking: list[dict[str, Any]]) -> None:

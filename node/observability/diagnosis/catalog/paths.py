@@ -89,7 +89,7 @@ CHAIN_INVALID = Code(
 )
 TARGET_EMPTY = Code(
     "target-empty", "route", STOPPED, "{routed}, which has no instances", _CHAIN,
-    {Case.SUBSET: "check that the Filter of subset {subset} matches an instance's Meta or Tags: " + _CHAIN},
+    {Case.SUBSET: "check that the Filter of subset {subset} matches an instance's Meta, Tags or health: " + _CHAIN},
 )
 ROUTED_ELSEWHERE = Code(
     "routed-elsewhere", "route", STOPPED,

@@ -245,6 +245,7 @@ class PathCollector:
         else:
             has_upstream = await self._reaches_destination(sidecars, ports, cluster)
         shares = tuple(_share(split, callees_by_target) for split in splits)
+        is_filtered_out = not callees and services[:1] == (destination,) and destination in names
         path = Path(
             qualified_name(source, self._source.cluster),
             qualified_name(destination, cluster if routed_to else only_cluster),
@@ -258,7 +259,7 @@ class PathCollector:
             route_error=plan.error,
             routed_to=routed_to,
             routed_by=routed_by,
-            subset=targets[0].subset if len(targets) == 1 else "",
+            subset=targets[0].subset if len(targets) == 1 or is_filtered_out else "",
             callees=tuple(callees),
             is_external=any(endpoint.gateway for endpoint in endpoints.values()),
             passes_through=not routed_to and await self._passes_through(sidecars, callees),

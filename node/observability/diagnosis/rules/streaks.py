@@ -75,7 +75,7 @@ _NOTED = {
 _UNCERTAIN = {
     STALLED: "keep waiting for a response",
     UNFINISHED: "are abandoned before their response is complete",
-    RELAYED_CLIENT_ERROR: "are rejected by the application",
+    RELAYED_CLIENT_ERROR: "are rejected by the application or its sidecar",
 }
 """What happens to the calls, for the reason codes that a client's change of behavior could also explain."""
 _NEVER_SCANNERS = ("proxy-protocol", "too-many-connections", "too-many-handshakes", "peer-rejects-us")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import time
 from typing import Any
 
 import msgspec
@@ -18,7 +19,7 @@ from node.observability.diagnosis.path import Path, Share, Verdict
 from node.observability.diagnosis.why import instance_problems, with_older_proxies
 from node.observability.traffic.merge import traffic_of
 from node.observability.traffic.snapshot import ProxyState, Traffic
-from raftstate.model.proxy.observations import Dependencies
+from raftstate.model.proxy.observations import INBOUND, Dependencies, FailureStreak
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import NODE_WARNING, Check
 from tests.support.diagnosis.evidence import diagnose
@@ -261,6 +262,19 @@ def test_a_remote_instance_is_listed_with_its_check_or_gateway() -> None:
 def test_a_denial_names_the_failover_service() -> None:
     found = explain(_with_failover("", verdict=Verdict(False, service="backup")))
     assert found.remedy == "lictor intentions create -from web -to backup"
+
+
+def test_the_denials_of_other_requests_do_not_block_an_allowed_one() -> None:
+    now = time.time()
+    streak = FailureStreak("intention-denied", "denied", 403, INBOUND, "", "web", "api", 50, 50, now - 20, now)
+    observed = {"Failures": [msgspec.to_builtins(streak)]}
+    traffic = meshes.traffic([meshes.refused("web", "api", 5.0)])
+    traffic["Sidecars"] = [
+        {"Service": "api", "Instance": "api-1", "Node": "n2", "Ready": True, "Observations": observed}
+    ]
+    path = Path("web", "api", callers=(WEB,), callees=(API,), verdict=Verdict(by_request=True))
+    assert explain(path, traffic=traffic).cause == "denied"
+    assert explain(replace(path, request=("GET", "/public")), traffic=traffic).cause == "nothing"
 
 
 def test_one_good_instance_suffices() -> None:
