@@ -75,10 +75,8 @@ def _in_permissions(permissions: Sequence[Permission], *, default_allow: bool) -
             yield from _inverted(f"Permissions[{number}].HTTP", permission.http.header)
     if default_allow and not any(item.http in _EVERY_REQUEST for item in permissions):
         edit = 'end the list with { Action = "allow", HTTP = { PathPrefix = "/" } }'
-        yield (
-            "Permissions",
-            f"all other requests are denied; to allow them as Consul's default policy allow does, {edit}",
-        )
+        text = f"all other requests are denied; to allow them as Consul's default policy allow does, {edit}"
+        yield "Permissions", f"{text}; if the denial is intended, end it with such a deny"
 
 
 def _inverted(at: str, headers: Sequence[HeaderMatch]) -> Problems:

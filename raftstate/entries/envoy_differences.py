@@ -26,6 +26,7 @@ class Difference(Enum):
         "applies them",
         "takes timeouts and retries only from routers and resolvers",
     )
+    STICKY_SPLITS = ("`Sticky` in a splitter", "keeps each user on one split", "splits each request at random")
     UNUSUAL_REQUESTS = ("custom methods, `CONNECT` and `OPTIONS *`", "forwards them", "rejects them")
     UPGRADES = ("upgrades other than WebSocket, `tcp` and `SPDY/3.1`", "forwards them", "rejects them")
     DECLINED_UPGRADE = (
@@ -46,7 +47,7 @@ class Difference(Enum):
     OWN_HEADERS = (
         "headers that a proxy adds or consumes, such as `Via`, `Expect` and `X-Forwarded-Client-Cert`, and `:scheme`",
         "matches rules before it adds its own",
-        "adds and consumes other headers, and matches rules afterwards",
+        "matches rules after it has added and consumed its own headers, which differ",
     )
     REPEATED_HEADERS = (
         "a repeated standard header, such as `Authorization`",
@@ -112,7 +113,7 @@ class Difference(Enum):
     CALLER_TIMEOUT = (
         "a route's or a resolver's `RequestTimeout` expires",
         "ejects the instance after five in a row",
-        "ejects the instance at once",
+        "ejects the instance for a single timeout, which can cause a failover, unless a `PassiveHealthCheck` is set",
     )
     APP_ERRORS = (
         "the application's own 5xx responses",

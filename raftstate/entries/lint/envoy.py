@@ -13,6 +13,7 @@ from raftstate.model.proxy.normalization import KEEP_UNCHANGED
 from raftstate.model.proxy.plan import Match
 from raftstate.model.rows.intention import HTTPMatch
 from raftstate.model.values.byte_regex import needs_unicode
+from raftstate.model.values.durations import parse_duration_s
 
 _OWN_HEADERS = (
     ":scheme", "connection", "expect", "keep-alive", "proxy-connection", "te", "transfer-encoding", "via",
@@ -26,9 +27,15 @@ def differences_in(kind: str, name: str, entry: Mapping[str, Any]) -> Iterator[t
         yield "RateLimits" if kind == "service-defaults" else "Kind", Difference.UNSUPPORTED_ENTRIES
     if kind == "mesh" and (settings := normalization_of(entry)) and settings.escaped_slashes == KEEP_UNCHANGED:
         yield "PathWithEscapedSlashesAction", Difference.ESCAPED_SLASHES
+    if kind == "service-splitter" and entry.get("Sticky"):
+        yield "Sticky", Difference.STICKY_SPLITS
+    if kind == "service-resolver" and parse_duration_s(read_entry(kind, name, body_fields(entry)).request_timeout):
+        yield "RequestTimeout", Difference.CALLER_TIMEOUT
     if kind == "service-router":
         for number, route in enumerate(read_entry(kind, name, body_fields(entry)).routes):
             yield from ((f"Routes[{number}]", row) for row in _in_match(route.http))
+            if route.destination is not None and parse_duration_s(route.destination.request_timeout):
+                yield f"Routes[{number}].Destination.RequestTimeout", Difference.CALLER_TIMEOUT
     lists = list(permission_lists(kind, entry))
     has_jwt = any(source.get("JWT") for source in (entry, *(entry.get("Sources") or ())))
     has_jwt = has_jwt or any(item.jwt for _, permissions in lists for item in permissions)

@@ -123,6 +123,18 @@ def test_a_write_warns_of_what_envoy_cannot_follow(mesh: PairedMesh) -> None:
         entry = denying({"PathRegex": "/[äö]"}) | {"Name": service}
         warnings = mesh.api.config.batch_warnings([{"ConfigEntry": entry}])
         assert any("Permissions[0]: the Envoy of" in text for text in warnings) is warns
+    mesh.configure([HTTP, resolver("api")], HEALTHY, "http")
+    route = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"RequestTimeout": "1s"}}
+    for kind, fields, text in (
+        ("splitter", {"Splits": [{"Weight": 100}], "Sticky": {"Header": "user"}}, "at random"),
+        ("resolver", {"RequestTimeout": "1s"}, "a single timeout"),
+        ("router", {"Routes": [route]}, "a single timeout"),
+        ("resolver", {"RequestTimeout": "0s"}, ""),
+        ("defaults", {"Protocol": "http"}, ""),
+    ):
+        entry = {"Kind": f"service-{kind}", "Name": "alt-builtin", **fields}
+        warnings = [item for item in mesh.api.config.batch_warnings([{"ConfigEntry": entry}]) if "Envoy" in item]
+        assert [text in item for item in warnings] == ([True] if text else []), (entry, warnings)
 
 
 @pytest.mark.parametrize("source", ["Web", "web:web-envoy"])

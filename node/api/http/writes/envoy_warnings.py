@@ -8,6 +8,7 @@ from typing import Any
 from node.api.http.requests.context import Context
 from raftstate.entries.lint import WARNINGS_MAX
 from raftstate.entries.lint.envoy import differences_in
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.settings import ALL, DECLARED, HTTP, INBOUND, INBOUND_HTTP, settings_of
 from raftstate.model.proxy.sidecar_facts import facts_in
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX, Check
@@ -39,17 +40,21 @@ _CLOSED_BY_SETTING = {
     "mesh": {"HTTP.Incoming.RequestNormalization": INBOUND_HTTP, "TLS.Incoming.ECDHCurves": INBOUND},
 }
 """The settings that `node.api.envoy.listeners` puts in a listener or a filter chain."""
+_APPLIED_BY_OTHERS = ("mesh", "service-resolver", "service-router", "service-splitter")
+"""The kinds that do not configure the sidecar of the service that they name."""
 
 
 async def envoy_warnings(
     ctx: Context, stored: Entries, entries: Entries, intentions: Sequence[Intention]
 ) -> list[str]:
     """Return the warnings about entries and intentions that have not been written yet."""
+    after = {**stored, **entries}
     settings = [
         (kind, name, path, closed)
         for (kind, name), entry in entries.items()
         for path, closed in _CLOSED_BY_SETTING.get(kind, {}).items()
         if _value_at(stored.get((kind, name)), path) != _value_at(entry, path)
+        and (path != "Protocol" or declared_protocol(stored, name) != declared_protocol(after, name))
     ]
     if not (settings or _features(intentions)):
         return []
@@ -84,7 +89,7 @@ async def unfollowed_by_envoy(ctx: Context, rows: Entries) -> list[str]:
     for kind, name, at, row in found[:WARNINGS_MAX]:
         fields = rows[kind, name]
         service = fields.get("DestinationService") or fields.get("DestinationName") or name
-        affected = with_envoy if kind in ("mesh", "service-router") else with_envoy & {service}
+        affected = with_envoy if kind in _APPLIED_BY_OTHERS else with_envoy & {service}
         if affected:
             warnings.append(f"{kind} {name!r}: {at}: the Envoy of {join_names(sorted(affected))} {row.envoy}")
     return warnings
