@@ -20,7 +20,7 @@ class Published(NamedTuple):
 
 _WRITES = "control_plane.replication"
 _HEADLINE = f"{_WRITES} --limit 240 --kills 0"
-"""Snapshots are rare and costly, so a precise row needs minutes, and a cluster without the other rows' data."""
+"""Snapshots are rare and costly, so a precise row can take minutes. It needs a cluster of its own."""
 _FEATURE = f"{_WRITES} --limit 20 --kills 0 --loads put:16"
 _OVERLOAD = "control_plane.overload --seconds 3"
 _HEAVIEST = "export,wide,filter,watchers,import,delete-tree"
