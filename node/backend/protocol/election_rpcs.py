@@ -25,6 +25,8 @@ class Election(Wire, frozen=True):
     was_quorum_lost: bool = False
     absent: tuple[str, ...] = ()
     """After a lost quorum: the servers that were started or resumed in that time, or that still do not respond."""
+    is_same_term: bool = False
+    """Whether the leader has resumed after a pause, without an election."""
 
 
 class LostLeader(TypedDict):

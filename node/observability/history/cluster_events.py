@@ -49,7 +49,8 @@ def _election_changes(election: Election) -> Iterator[RowChange]:
         text += f", after {gap} without a leader"
     elif election.previous:
         text += f", {gap} after the last contact with {election.previous}"
-    yield RowChange(h.RAFT, "leader", "elected", node=election.leader, detail=text, time=election.time)
+    action = "resumed" if election.is_same_term else "elected"
+    yield RowChange(h.RAFT, "leader", action, node=election.leader, detail=text, time=election.time)
 
 
 def revocation_change(store: Store, old: Any, new: Any) -> RowChange:

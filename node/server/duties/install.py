@@ -20,7 +20,7 @@ from node.server.duties.request_expiry import expire_requests
 def install(core: ServerCore) -> ExternalChecks:
     """Add the RPCs and the jobs. Return the service that assigns the checks of external nodes to agents."""
     core.lifecycle.add_part(start=core.duties.start, stop=core.duties.stop)
-    core.lifecycle.add_part(start=core.duties.elections.start, stop=core.duties.elections.stop)
+    core.lifecycle.add_part(start=core.duties.watch_pauses, stop=core.duties.elections.stop)
     core.handlers.add(AwaitHeartbeat, core.duties.await_heartbeat)
     core.handlers.add(ReportCleanStop, core.duties.record_clean_stop)
     core.handlers.add(GetLostLeader, core.duties.elections.lost_leader)

@@ -320,6 +320,14 @@ class LeaderDuties:
         self._servers.clear()
         log.info("became leader; monitoring %d agents", len(self._monitored.alive))
 
+    def watch_pauses(self) -> None:
+        """Record each outage that ends without an election."""
+        self.elections.watch_pauses(lambda command: self._tasks.spawn(self._record_pause(command)))
+
+    async def _record_pause(self, command: KVSet) -> None:
+        with suppress(RaftError):
+            await self._propose(command)
+
     async def _record_election(self) -> None:
         with suppress(RaftError):
             if (command := await self.elections.record()) is not None:

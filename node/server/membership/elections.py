@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import msgspec
@@ -20,6 +20,7 @@ from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.known_nodes import server_names_in
 from node.server.membership.leader_contact import TICK_S, EarlierWrites, LeaderContact
 from raftstate.raft.membership import Member
+from raftstate.raft.stalls import STALL_S_MAX
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 
@@ -59,13 +60,24 @@ class Elections:
         self._recorded_term = 0
         replica.on_leader(self._on_leader)
 
-    def start(self) -> None:
-        """Begin to notice the pauses of this process."""
-        self._contact.tick(self._clock())
-        self._timer = asyncio.get_running_loop().call_later(TICK_S, self.start)
+    def watch_pauses(self, write: Callable[[KVSet], object]) -> None:
+        """Notice the pauses of this process. A leader that was paused with a majority may keep its term."""
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self.watch_pauses, write)
+        now = self._clock()
+        self._contact.tick(now)
+        gap = self._contact.take_ended_gap(now) if self._replica.is_leader else None
+        if gap is None or gap[1] - gap[0] <= STALL_S_MAX:  # a leader may be busy for that long
+            return
+        status = self._replica.status()
+        name = server_names_in(self._replica.machine.store, status.members).get(self._replica.id, self._replica.id)
+        start, end = (time.time() - (now - at) for at in gap)
+        record = Election(
+            name, status.term, end, name, start, was_quorum_lost=True, absent=(name,), is_same_term=True
+        )
+        write(KVSet(ELECTION_KEY, msgspec.json.encode(record)))
 
     async def stop(self) -> None:
-        """Undo `start`."""
+        """End `watch_pauses`."""
         if self._timer is not None:
             self._timer.cancel()
 

@@ -15,6 +15,7 @@ from raftstate.state.store import Store
 TICK_S = 0.5
 PAUSE_S_MIN = 2.0
 SETTLED_S = 1.5
+_NO_GAP = (-math.inf, -math.inf)
 
 
 class LeaderContact:
@@ -29,7 +30,7 @@ class LeaderContact:
         """That of the last leader."""
         self._lost: tuple[str, float] | None = None
         """The previous leader, and when this server last heard from it."""
-        self._gap = (-math.inf, -math.inf)
+        self._gap = _NO_GAP
         """The start and the end of the last interruption in this term."""
 
     def tick(self, now: float) -> None:
@@ -46,11 +47,19 @@ class LeaderContact:
             self._lost = (self._leader, self._settled(heard_at))
         if leader is not None and term != self._term:
             self._term = term
-            self._gap = (-math.inf, -math.inf)
+            self._gap = _NO_GAP
         elif leader is not None and self._lost is not None:
             self._gap = (self._lost[1], now)
         self._leader = leader
         self.changed_at = now
+
+    def take_ended_gap(self, now: float) -> tuple[float, float] | None:
+        """Return the start and the end of an interruption that the leader has outlasted, once."""
+        gap = self._gap
+        if gap == _NO_GAP or self._leader is None or now < gap[1] + SETTLED_S:
+            return None
+        self._gap = _NO_GAP
+        return gap
 
     def _settled(self, heard_at: float) -> float:
         start, end = self._gap

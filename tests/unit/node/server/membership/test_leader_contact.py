@@ -32,3 +32,10 @@ def test_writes_that_waited_for_the_election_do_not_date_the_outage():
     for at in (10, 20, 105):
         writes.applied(SimpleNamespace(clock_us=at * 1e6), None, None, None, 0)
     assert writes.last_at == 20
+
+
+def test_a_pause_that_the_leader_outlasts_is_reported_once():
+    contact = LeaderContact(0)
+    contact.change("a", 1, 0, 0)
+    contact.tick(10)
+    assert [contact.take_ended_gap(now) for now in (10, 12, 13)] == [None, (0, 10), None]

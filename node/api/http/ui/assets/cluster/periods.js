@@ -23,7 +23,7 @@ export function periodsOf(name, events) {
   let isAbsent = false;
   for (const { at, action, node } of events) {
     if (action === "lost") leader = "";
-    if (action === "elected") {
+    if (action === "elected" || action === "resumed") {
       const next = own.find((one) => one.at > at);
       const failsSoon = next?.action === "critical" && next.at - at < DETECTION_MS_MAX;
       isDown = node !== name && (isDown || (failsSoon && (isAbsent || leader === name)));
