@@ -26,9 +26,11 @@ from node.api.http.responses.catalog import CatalogServiceRow, NodeRow, NodeServ
 from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.api.http.responses.shapes import catalog_service_shape, node_shape, service_shape
 from node.api.http.writes.writing import body_as, write
+from node.backend.new_defaults import has_default
 from node.backend.selection.locality import Location, location_of, location_of_node
 from node.multicluster.federation import api as federation
 from raftstate.model.rows.catalog import CatalogNode, CatalogService, Node, to_catalog_service
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.state import commands
 
 routes = Routes("catalog", read=FILTER, write=COMMAND)
@@ -155,7 +157,9 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("Must provide node")
     check_datacenter(ctx, body.datacenter)
     if not await write(ctx, request, _deregister_command(body, body.node)):
-        stored = await ctx.backend.query("catalog.node", {"node": body.node})
+        # Where writes ignore case, a node that the token may not read causes a denial, and is not skipped.
+        reads = ctx.unfiltered if await has_default(ctx.unfiltered, NAMES_IGNORE_CASE) else ctx.backend
+        stored = await reads.query("catalog.node", {"node": body.node})
         name = stored.decode(CatalogNode).node.node if stored.raw is not None else body.node
         if name != body.node:  # registered with different case
             await write(ctx, request, _deregister_command(body, name), step="stored-name")

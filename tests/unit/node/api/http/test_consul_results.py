@@ -68,6 +68,7 @@ async def test_a_rule_gives_no_access_to_another_spelling(tmp_path: Path) -> Non
         ("/v1/session/create", {"Node": "N2", "Checks": []}),
         ("/v1/config", {"Kind": "service-defaults", "Name": "DB"}),
         ("/v1/config", {"Kind": "service-defaults", "Name": "WEB"}),
+        ("/v1/catalog/deregister", {"Node": "N2", "CheckID": "up"}),
         ("/v1/txn", [{"Node": {"Verb": "delete", "Node": {"Node": "N2"}}}]),
     )
     rules = "".join(
