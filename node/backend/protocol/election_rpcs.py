@@ -43,3 +43,5 @@ class GetLostLeader(OperatorRpc[LostLeader | None], frozen=True):
     spec = Spec("raft.lost_leader", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
     term: int
     """The new leader's."""
+    recorded_term: int
+    """That of the last stored `Election`."""

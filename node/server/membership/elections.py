@@ -23,6 +23,7 @@ from raftstate.raft.membership import Member
 from raftstate.raft.stalls import STALL_S_MAX
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
+from raftstate.state.store import Store
 
 OUTAGE_AFTER_S = 3.0
 """A longer time without a leader is a lost quorum. So is a shorter one in which half of the voters were absent."""
@@ -45,6 +46,11 @@ def with_outage(election: Election, reports: Mapping[str, LostLeader | None], la
         was_quorum_lost=was_lost,
         absent=tuple(sorted(absent + paused)) if was_lost else (),
     )
+
+
+def _stored_term(store: Store) -> int:
+    row = store.kv.rows.get(ELECTION_KEY)
+    return msgspec.json.decode(row.value, type=Election).term if row and row.value else 0
 
 
 class Elections:
@@ -89,7 +95,7 @@ class Elections:
 
     async def lost_leader(self, request: GetLostLeader) -> LostLeader | None:
         """Handle `GetLostLeader`."""
-        return self._contact.before(request.term, self._clock())
+        return self._contact.before(request.term, request.recorded_term, self._clock())
 
     async def record(self) -> KVSet | None:
         """Return the write for the election that this server has won, once in each term. Raises RaftError."""
@@ -104,7 +110,8 @@ class Elections:
         election = Election(names.get(replica.id, replica.id), status.term, elected_at)
         is_new_cluster = not (store.ca_roots.rows or self._earlier_writes.last_at)
         last_write = self._earlier_writes.last_at or elected_at
-        if not is_new_cluster and (by_id := await self._reports(GetLostLeader(status.term))):
+        request = GetLostLeader(status.term, _stored_term(store))
+        if not is_new_cluster and (by_id := await self._reports(request)):
             reports = {names.get(id, id): report for id, report in by_id.items()}
             election = with_outage(election, reports, last_write)
             election = replace(election, previous=names.get(election.previous, election.previous))

@@ -7,7 +7,8 @@ after a pause, or a leader's return in the same term, contact counts only once i
 from __future__ import annotations
 
 import math
-from typing import Any
+from collections import deque
+from typing import Any, NamedTuple
 
 from node.backend.protocol.election_rpcs import LostLeader
 from raftstate.state.store import Store
@@ -15,7 +16,17 @@ from raftstate.state.store import Store
 TICK_S = 0.5
 PAUSE_S_MIN = 2.0
 SETTLED_S = 1.5
+BRIEF_TERM_S = 3.0
+"""A leader may need this long to record its election. If it has not, the next one reports the whole outage."""
+LOSSES_MAX = 16
 _NO_GAP = (-math.inf, -math.inf)
+
+
+class _Loss(NamedTuple):
+    leader: str
+    term: int
+    heard_at: float
+    was_brief: bool
 
 
 class LeaderContact:
@@ -28,8 +39,8 @@ class LeaderContact:
         self._leader: str | None = None
         self._term = 0
         """That of the last leader."""
-        self._lost: tuple[str, float] | None = None
-        """The previous leader, and when this server last heard from it."""
+        self._term_seen_at = now
+        self._losses: deque[_Loss] = deque(maxlen=LOSSES_MAX)
         self._gap = _NO_GAP
         """The start and the end of the last interruption in this term."""
 
@@ -44,12 +55,15 @@ class LeaderContact:
         """Record another leader, or none. ``heard_at``: Raft's last contact with any leader."""
         self.tick(now)
         if self._leader is not None:
-            self._lost = (self._leader, self._settled(heard_at))
+            heard_at = self._settled(heard_at)
+            was_brief = heard_at - self._term_seen_at < BRIEF_TERM_S
+            self._losses.append(_Loss(self._leader, self._term, heard_at, was_brief))
         if leader is not None and term != self._term:
             self._term = term
+            self._term_seen_at = now
             self._gap = _NO_GAP
-        elif leader is not None and self._lost is not None:
-            self._gap = (self._lost[1], now)
+        elif leader is not None and self._losses:
+            self._gap = (self._losses[-1].heard_at, now)
         self._leader = leader
         self.changed_at = now
 
@@ -65,11 +79,12 @@ class LeaderContact:
         start, end = self._gap
         return min(start, heard_at) if heard_at < end + SETTLED_S else heard_at
 
-    def before(self, term: int, now: float) -> LostLeader | None:
+    def before(self, term: int, recorded_term: int, now: float) -> LostLeader | None:
         """Return the leader that was lost before a term's election; None if this server does not know."""
-        if self._lost is None or (self._leader is not None and self._term < term):
+        losses = [loss for loss in self._losses if loss.term <= recorded_term or not loss.was_brief]
+        if not losses or (self._leader is not None and self._term < term):
             return None
-        leader, heard_at = self._lost
+        leader, _, heard_at, _ = losses[-1]
         end = self.changed_at if self._leader is not None else now
         return {"ID": leader, "Seconds": end - heard_at, "WasPaused": self._resumed_at > heard_at}
 

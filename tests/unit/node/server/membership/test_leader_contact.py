@@ -19,12 +19,13 @@ def test_a_brief_contact_does_not_end_an_outage(is_paused, contact_s, lost_s):
         contact.change("a", 1, 10, 10)
     for now in range(10, 11 + contact_s):
         contact.tick(now)
-    assert contact.before(2, now) is None
+    assert contact.before(2, 1, now) is None
     contact.change(None, 1, now, now + 0.5)
     contact.change("b", 2, now + 1, now + 1)
-    assert contact.before(2, now + 2) == {"ID": "a", "Seconds": lost_s, "WasPaused": is_paused and not contact_s}
+    assert contact.before(2, 1, now + 2) == {"ID": "a", "Seconds": lost_s, "WasPaused": is_paused and not contact_s}
     contact.change(None, 2, now + 1, now + 1.5)
-    assert contact.before(3, now + 1.5) == {"ID": "b", "Seconds": 0.5, "WasPaused": False}
+    assert contact.before(3, 2, now + 1.5) == {"ID": "b", "Seconds": 0.5, "WasPaused": False}
+    assert contact.before(3, 1, now + 1.5)["Seconds"] == lost_s + 0.5, "b has not recorded its election"
 
 
 def test_writes_that_waited_for_the_election_do_not_date_the_outage():
