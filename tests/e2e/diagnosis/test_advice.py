@@ -150,6 +150,13 @@ REPAIRS = [
     Repair("intentions create", WHY, (NO_INTENTION,), "paths._CREATE", ALLOWED),
     Repair("intentions create", WHY, (DENY,), "paths._CREATE", ALLOWED),
     Repair(
+        "intentions delete",
+        WHY,
+        ("intentions create -deny WEB shop",),
+        "paths.DENIED_BY_INTENTION",
+        {"intention WEB shop"},
+    ),
+    Repair(
         "identity restore", WHY, ("identity revoke -service shop",), "instances.IDENTITY_REVOKED", {"revocation shop"}
     ),
     Repair(
