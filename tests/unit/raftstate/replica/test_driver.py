@@ -380,3 +380,87 @@ def test_a_journal_that_cannot_rest_stops_the_driver(monkeypatch: pytest.MonkeyP
     rig.driver.wake()
     rig.loop.run_until(0.01)
     assert [type(failure) for failure in rig.failures] == [JournalFailed]
+
+
+def test_a_promise_that_waited_across_a_change_of_term_is_not_sent() -> None:
+    rig = Rig()
+    rig.append(1, commit=0)
+    rig.loop.turn()
+    rig.core.term = 2
+    rig.end_sync()
+    assert rig.core.did == ["synced"]
+
+
+def test_a_promise_about_durable_entries_is_sent_at_once() -> None:
+    rig = Rig()
+    rig.core.out.after_sync.append(("leader", AppendReply(1, 1, True, 0)))
+    rig.core.commit = 1
+    rig.driver.wake()
+    rig.loop.turn()
+    assert (rig.core.did, rig.syncs) == (["send leader", "apply"], [])
+
+
+def test_applying_continues_in_the_next_iteration_and_its_messages_do_not_wait(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def apply_one() -> bool:
+        rig.core.applied += 1
+        rig.core.out.immediate.append(("peer", cast(Any, None)))
+        return rig.core.applied < rig.core.commit
+
+    rig = Rig()
+    monkeypatch.setattr(rig.core, "apply_committed", apply_one)
+    rig.core.commit = 2
+    rig.driver.wake()
+    for count in (1, 2, 2):
+        rig.loop.turn()
+        assert (rig.core.did, rig.pumps) == (["send peer"] * count, count)
+
+
+def test_each_slow_sync_and_no_fast_one_causes_an_extra_iteration() -> None:
+    rig = Rig()
+    for index, is_slow in enumerate((False, True, True, False), 1):
+        rig.pumps = 0
+        rig.append(index, commit=index)
+        rig.loop.run_until(rig.loop.now + is_slow * 2 * APPLY_LATER_S)
+        rig.end_sync()
+        rig.loop.run_until(rig.loop.now + 1)
+        assert rig.pumps == 1 + is_slow
+
+
+def test_a_leader_ticks_at_the_deadline_that_a_sync_has_set_and_sends_the_result() -> None:
+    rig = Rig()
+    rig.core.is_leader = True
+    rig.append(1, commit=0)
+    rig.loop.turn()
+    rig.core.deadline = 0.001
+    rig.end_sync()
+    rig.core.out.immediate.append(("follower", cast(Any, None)))
+    rig.loop.run_until(0.001)
+    assert rig.core.did[-2:] == ["tick", "send follower"]
+
+
+def test_a_stopped_driver_does_nothing_more() -> None:
+    rig = Rig()
+    rig.core.deadline = 0.005
+    rig.append(1, commit=1)
+    rig.loop.turn()
+    rig.driver.wake()
+    rig.driver.stop()
+    rig.end_sync()
+    rig.driver.fail(JournalFailed("too late"))
+    rig.loop.run_until(1)
+    assert (rig.core.did, rig.failures, rig.driver.syncing) == ([], [], False)
+
+
+@pytest.mark.parametrize("disk_error", [JournalFailed("input/output error"), None])
+def test_a_failure_at_the_end_of_a_sync_stops_the_driver(disk_error: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = Rig()
+    monkeypatch.setattr(rig.core, "synced", lambda: 1 / 0)
+    rig.append(1, commit=1)
+    rig.loop.turn()
+    _, done = rig.syncs.pop()
+    done(disk_error)
+    rig.loop.run_until(1)
+    assert [type(failure) for failure in rig.failures] == [JournalFailed if disk_error else ZeroDivisionError]
+    assert rig.core.did == ([] if disk_error else ["send leader"])
