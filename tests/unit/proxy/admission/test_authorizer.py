@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proxy.admission.authorizer import Authorizer
+from proxy.admission.authorizer import DECISIONS_MAX, Authorizer
 from proxy.admission.traffic import InboundTraffic
 from proxy.authz import Request
 from proxy.config.configuration import Configuration
@@ -77,3 +77,14 @@ async def test_a_recording_is_complete_only_if_it_began_before_the_first_request
     assert sidecar.callers.recording_since is None
     sidecar.push(mode=RECORD)
     assert sidecar.callers.recording_since > 0
+
+
+async def test_a_decision_is_reused_until_the_policy_changes_or_the_cache_is_full() -> None:
+    sidecar = Sidecar(port_name="admin")  # the denial on a TCP port is built for each decision
+    authorize = sidecar.authorizer.authorize
+    first = authorize(WEB)
+    for number in range(1, DECISIONS_MAX):
+        authorize(Identity("other", str(number)))
+    assert authorize(WEB) is first
+    authorize(Identity("one-more"))
+    assert authorize(WEB) is not first

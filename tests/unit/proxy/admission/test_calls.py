@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from contextlib import suppress
 from typing import Any
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from proxy.clusters.probe import probe_instance
 from proxy.listeners import mesh as listeners
+from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import AUDIT, ENFORCE, HTTPMatch, Intention, Permission
 from tests.support.promises import PATIENCE_S, eventually
@@ -180,3 +182,40 @@ async def test_plaintext_is_reported_with_its_port_only_if_it_was_redirected(mon
             await until_closed((reader, writer))
         await eventually(lambda: counted(server, "handshake_failures", "cause") == {"plain-text": len(cases)})
         rejected.assert_called_once_with("127.0.0.1", 82)
+
+
+@pytest.mark.parametrize("section", ["self", "material", "revocations"])
+async def test_no_peer_is_accepted_while_a_section_is_unknown(section: str, caplog: pytest.LogCaptureFixture) -> None:
+    async with Mesh() as mesh:
+        server = await mesh.member("backend", "backend-1", port=(await mesh.app()).port)
+        await server.allow("web")
+        with pytest.MonkeyPatch.context() as patch, suppress(ConnectionError):
+            patch.setattr(server.sidecar.config, section, None)
+            await until_closed(await connect(server))
+        assert counted(server, "handshake_failures", "cause") == {"not-ready": 1}
+        assert re.search(r"from 127\.0\.0\.1:\d+: ", caplog.text)
+
+
+async def test_a_tcp_call_ends_when_its_requests_need_external_authorization() -> None:
+    async with Mesh() as mesh:
+        client, server, _ = await mesh.pair()
+        connection = await client.talk()
+        await register(server, protocol="http")
+        assert await echoes(connection)
+        await register(server, external_authz=(ExternalAuthz(("service-defaults", "backend"), "opa"),))
+        assert counted(server, "cut", "reason") == {"denied": 1}
+        await until_closed(connection)
+
+
+async def test_a_call_beyond_the_limit_or_to_an_unknown_port_is_refused() -> None:
+    async with Mesh() as mesh:
+        client, server, _ = await mesh.pair()
+        await register(server, config={"max_inbound_connections": 1})
+        connection = await client.talk()
+        assert server.sidecar._inbound.was_called
+        for port, reason in (("", "limit of 1 active"), ("admin", "backend-1 has no port named admin")):
+            endpoint = replace(server.endpoint, port_name=port)
+            probe = await probe_instance(mesh.ca.leaf("web", "one"), [mesh.ca.root_pem], endpoint, time.time())
+            assert reason in probe.text
+        server.sidecar._inbound.terminate_all("unlinked")
+        await until_closed(connection)

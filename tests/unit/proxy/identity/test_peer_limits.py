@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from proxy.errors import BadCertificate
-from proxy.identity.contexts import build_material, handshake_result
+from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
 from proxy.identity.peer import NAME_CHARS_MAX, Revoked, TrustBundle, check_peer, check_trusted, format_serial
 from proxy.identity.trust_domains import TrustDomains
 from raftstate.model.rows.linked_trust import LinkedTrust
@@ -111,3 +111,20 @@ def test_tls_1_2_is_only_for_listeners_with_forward_secrecy_and_without_renegoti
         material.invalidate_sessions()
         assert server.current() is not context
     assert {context.minimum_version for context in material.clients.values()} == {ssl.TLSVersion.TLSv1_3}
+
+
+def test_a_failed_handshake_is_described_by_its_reason() -> None:
+    error = ssl.SSLError("a long text")
+    error.reason = "WRONG_VERSION_NUMBER"
+    assert explain_handshake_failure(error) == ("plain-text", "not TLS (WRONG_VERSION_NUMBER)")
+    assert explain_handshake_failure(OSError("reset"))[1].endswith("(reset)")
+
+
+def test_verified_chains_are_cached_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proxy.identity.peer.CHAINS_MAX", 2)
+    bundle = TrustBundle([CA.root_pem])
+    chain = chain_of(CA.leaf("web").cert_pem)
+    first = bundle.validity(chain)
+    for is_cached in (True, False):
+        bundle.validity(chain_of(CA.leaf("other").cert_pem))
+        assert (bundle.validity(chain) is first) == is_cached

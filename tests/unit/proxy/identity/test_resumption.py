@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from dataclasses import dataclass, field
+from itertools import product
 from types import SimpleNamespace
 from typing import Any
 
@@ -186,3 +187,43 @@ def test_a_server_context_is_kept_until_it_can_hold_sessions() -> None:
     assert context.current() is made[1]
     context.invalidate()
     assert context.current() is made[2]
+
+
+def test_only_consecutive_connections_without_a_ticket_or_a_resumption_end_the_attempts() -> None:
+    def give_no_ticket(c: Clocks) -> None:
+        c.give(SessionSource(ticket=False))
+
+    def fail_to_resume(c: Clocks) -> None:
+        c.give(SessionSource())
+        c.cache.watch((key(), False), SessionSource(), CHAIN, FOREVER, None)
+        c.cache.failed((key(), False))
+
+    limit = TICKETLESS_CONNECTIONS_MAX
+    for setback, streaks in product((give_no_ticket, fail_to_resume), ([limit], [limit - 1, limit - 1, limit])):
+        c = Clocks()
+        for streak in streaks:
+            for _ in range(streak):
+                setback(c)
+            assert c.take() is None
+            c.give(SessionSource())
+            c.give(SessionSource(), before=c.take())
+            assert (c.take() is not None) == (streak < limit)
+
+
+def test_a_session_is_resumed_from_its_start_until_just_before_any_of_its_ends() -> None:
+    for lifetime_s, until_s, end_s in ((9, FOREVER, 9), (7200, 9, 9), (7200, FOREVER, MAX_AGE_S)):
+        for now_s in (-1, 0, end_s - 1, end_s):
+            c = Clocks()
+            c.give(SessionSource(lifetime_s=lifetime_s), until_s=until_s)
+            c.now_s = now_s
+            assert (c.take() is not None) == (now_s in (0, end_s - 1))
+
+
+def test_the_least_recently_dialed_instance_goes_first_and_a_dropped_one_in_both_protocols() -> None:
+    c = Clocks()
+    for port in (*range(MAX_PEERS), 0, MAX_PEERS):
+        c.give(SessionSource(), port)
+    assert [c.take(port) is not None for port in (0, 1, 2)] == [True, False, True]
+    c.cache.watch((key(0), True), SessionSource(), CHAIN, FOREVER, None)
+    c.cache.drop(key(0))
+    assert (c.take(0), c.take(0, http2=True)) == (None, None)

@@ -146,3 +146,16 @@ def test_a_restore_joins_the_parts_of_each_chunk_and_ends_once(size: int, parts:
     ]
     restore.apply(10, 1, BEGIN)
     assert not restore.in_progress(2)
+
+
+def test_an_append_tells_a_started_follower_the_commit_too() -> None:
+    node = follower(1, commit=2)
+    node.out()
+    assert node.core.caught_up
+
+
+def test_the_same_leader_is_followed_into_a_newer_term_and_refused_in_an_older_one() -> None:
+    node = follower(1)
+    node.core.receive("b", AppendEntries(3, 2, 1, 0, 7))
+    node.core.receive("b", AppendEntries(2, 2, 1, 0, 7, entries(2)))
+    assert node.sent_to("b") == [AppendReply(3, NO_ROUND, False, 0), AppendReply(3, 7, True, 2)]

@@ -285,3 +285,26 @@ def test_a_leader_follows_nobody_in_its_own_term() -> None:
     node = leader()
     node.core.receive("b", Heartbeat(1, 0, 7))
     assert (node.core.is_leader, node.sent_to("b")) == (True, [HeartbeatReply(1, NO_ROUND)])
+
+
+def test_the_only_server_confirms_its_own_rounds() -> None:
+    node = leader(ALONE)
+    node.core.change_members(lambda members: members.put(Member("b", "b")), node.done)
+    assert node.core.lease_valid()
+
+
+def test_a_new_member_is_probed_at_the_end_of_the_log_and_counts_as_having_nothing() -> None:
+    node = leader()
+    node.core.change_members(lambda members: members.put(Member("d", "d")), node.done)
+    node.hear("d")
+    node.wait(HEARTBEAT_S)
+    assert node.sent_to("d") == [AppendEntries(1, 3, 1, 2, 2), Heartbeat(1, 0, 3)]
+
+
+def test_a_new_term_starts_without_the_notice_of_the_last_one() -> None:
+    node = leader()
+    node.write(b"x")
+    node.acknowledge("b")
+    node.core.receive("b", HeartbeatReply(2, NO_ROUND))
+    node.lead()
+    assert node.sleep_s == HEARTBEAT_S

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.api.envoy import lua, rbac, request_view
+from node.api.envoy.permissions import first_match_rules
 from proxy.authz import Request, compile_policy
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.normalization import RequestNormalization
@@ -141,3 +142,13 @@ def test_the_stricter_of_two_intentions_for_a_pair_applies_in_any_order() -> Non
 
 def test_a_subject_has_the_first_64_characters_of_a_service() -> None:
     assert rbac.subject("s" * 70, "one") == "UID=one,CN=" + "s" * 64
+
+
+@pytest.mark.parametrize(
+    ("actions", "count"),
+    [(["allow"] * 10, 10), (["deny"] * 10, 0), (["deny"] + ["allow"] * 7, 7), (["deny"] + ["allow"] * 11, 6)],
+)
+def test_only_the_second_half_of_a_long_list_with_denials_becomes_one_rule(actions: list[str], count: int) -> None:
+    """A caller keeps its connections as long as it loses none of these rules."""
+    permissions = tuple(Permission(action, HTTPMatch(path_exact=f"/{n}")) for n, action in enumerate(actions))
+    assert len(first_match_rules(permissions)) == count

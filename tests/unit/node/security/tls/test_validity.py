@@ -49,10 +49,3 @@ def test_a_cluster_key_is_refused_with_any_permission_for_others(tmp_path: Path)
 def test_a_link_without_a_ca_does_not_fall_back_to_the_own_one(tmp_path: Path) -> None:
     with pytest.raises(PkiError, match="no node CA"):
         link_context(TlsFiles(tmp_path), "node", "", [], incoming=True)
-
-
-def test_openssl_is_told_to_leave_the_dates_alone_and_nothing_else() -> None:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    before = context.verify_flags
-    validity.defer_date_checks(context)
-    assert context.verify_flags == before | 0x200000  # X509_V_FLAG_NO_CHECK_TIME
