@@ -17,7 +17,7 @@ import signal
 import sys
 import time
 import traceback
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
@@ -222,14 +222,21 @@ class Runner:
         def distance_of(file: Path) -> int:
             return distance(mutant.path.relative_to(ROOT), file.relative_to(ROOT), _text(file))
 
-        tests = []
+        # Every file gets a share, or one close and expensive file would displace the cheap tests of all others.
+        file_costs: dict[Path, float] = defaultdict(float)
+        turns = {}
+        for test in sorted(covering):
+            file = self._items[test.number].path
+            file_costs[file] += test.cpu_s * distance_of(file)
+            turns[test] = file_costs[file]
+        by_file: dict[Path, list[Measured]] = defaultdict(list)
         total_s = 0.0
-        for test in sorted(covering, key=lambda test: (distance_of(self._items[test.number].path), test.cpu_s)):
+        for test in sorted(turns, key=turns.__getitem__):
             if total_s < TESTS_CPU_S:
-                tests.append(test)
+                by_file[self._items[test.number].path].append(test)
             total_s += test.cpu_s
         # The tests of a file stay together, because they share fixtures.
-        return sorted(tests, key=lambda test: (distance_of(self._items[test.number].path), test.number))
+        return [test for tests in by_file.values() for test in sorted(tests, key=lambda test: test.number)]
 
     def _failing_position(self, mutant: Mutant, tests: list[Measured]) -> int | None:
         numbers = [test.number for test in tests]
