@@ -104,7 +104,7 @@ def test_the_readings_of_lenient_apps_are_included() -> None:
 
 def test_a_forwarded_payload_is_padded_on_request() -> None:
     verifier = tokens(provider(forwarding=JwtForwarding("X-Claims", pad_forward_payload_header=True)))
-    for subject in ("a", "ab", "abc"):
+    for subject in ("a" * size for size in range(1, 10)):
         token = SIGNER.token(iss=ISSUER, sub=subject)
         payload = verifier.verify(request(token), ASKED).headers(headers_of([])).first(b"x-claims")
         assert (payload.rstrip(b"=").decode(), len(payload) % 4) == (token.split(".")[1], 0)

@@ -84,3 +84,8 @@ def test_a_namesake_in_another_datacenter_gets_the_stricter_of_its_instances_and
         decision = policy.decide(Identity.named("web@dc2", "one"), "api", "")
         is_stricter = by_strictness.index(own) < by_strictness.index(general or default)
         assert (decision.intention == for_instance) == is_stricter, (own, general, default)
+
+
+def test_a_decision_is_not_reused_for_another_service() -> None:
+    policy = compile_policy([intention("allow")], False)
+    assert [policy.decide(WEB, service, "db").allowed for service in ("api", "db")] == [True, False]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.api.envoy import types
-from node.api.envoy.callers import CallerAccess
+from node.api.envoy.callers import CallerAccess, FilterChains
 from node.api.envoy.delta import Push
 from node.api.envoy.rejections import REASON_CHARS_MAX, Rejections, deny_all
 from node.api.envoy.remote_callers import snapshots_for_callers
@@ -131,3 +131,14 @@ def test_another_datacenter_gets_every_intention_except_the_grants_to_instances(
     link = LinkedTrust(Identity.named("web@dc2").cluster, TRUST_DOMAIN, "dc2", (TestCA().root_pem,))
     (remote,) = snapshots_for_callers(make_snapshot(*kept, grant, linked_trust=(link,))).values()
     assert remote.intentions == kept
+
+
+@pytest.mark.parametrize(("callers", "is_unchanged"), [("web", True), ("api", False)])
+def test_an_earlier_stream_is_compared_even_if_the_configuration_arrives_first(
+    callers: str, is_unchanged: bool
+) -> None:
+    earlier, later = FilterChains(), FilterChains()
+    earlier.update(allowing("web"), {})
+    later.update(allowing(callers), {})
+    assert later.resume(earlier.state())
+    assert (later.access_unchanged, set(earlier.all()) <= set(later.all())) == (is_unchanged, is_unchanged)

@@ -104,6 +104,9 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
     await assert_needs(backend, c.CatalogRegister(Node("N", "10.0.0.2"), external=True), "node:N node:n")
     audit = c.SetConfigEntry("service-defaults", "Web", {"Meta": {MODE_KEY: "audit"}})
     await assert_needs(backend, audit, "service:Web service:web intention:Web intention:web")
+    replaced = StoredRows(AsyncMock(side_effect=lambda query, _: {"Name": "WEB"} if query == "config.get" else []))
+    needed = await required_permissions(c.DeleteConfigEntry("service-defaults", "web"), replaced)
+    assert [item.name for item in needed] == ["web", "WEB"]
 
 
 async def test_selectors_apply_to_the_visible_rows_and_do_not_reveal_the_others() -> None:

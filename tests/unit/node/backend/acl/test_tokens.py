@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
+from contextvars import copy_context
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -11,6 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from node.backend.acl import host_tokens, tokens
+from node.backend.acl.token_versions import TokenLookups, unconfirmed_versions
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, principal_of
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, OutdatedToken, PkiError, Refused
@@ -183,3 +186,25 @@ async def test_a_datacenter_vouches_only_for_the_lasting_tokens_of_its_hosts(mon
     secrets = ("reader", "narrow", "user", "expiring", "server", "unknown")
     assert [item for item in secrets if host_tokens.catalog_reader_id(store, "dc1", item)] == ["reader", "server"]
     assert [item for item in secrets if host_tokens.is_server_token(store, item)] == ["server"]
+
+
+@in_virtual_time
+async def test_an_unknown_secret_waits_longer_for_silent_servers_than_a_cached_one() -> None:
+    backend = LocalBackend()
+    resolver = TokenResolver(backend)
+    await resolver.resolve(await token_with(backend, "", "cached"))
+    loop = asyncio.get_running_loop()
+    backend.query_now = Mock(return_value=None)
+    backend.query = lambda *_, **__: loop.create_future()
+    for secret, timeout_s in (("cached", tokens.CACHED_TIMEOUT_S), ("unknown", tokens.UNCACHED_TIMEOUT_S)):
+        began_at = loop.time()
+        with suppress(Refused):
+            await resolver.resolve(secret)
+        assert loop.time() - began_at == pytest.approx(timeout_s)
+
+
+def test_a_task_that_outlives_its_request_sends_no_versions_and_uses_local_tokens() -> None:
+    with TokenLookups((("hash", b"version"),), at_leader=True) as lookups:
+        task = copy_context()
+        assert task.run(unconfirmed_versions)
+    assert (task.run(unconfirmed_versions), lookups.at_leader) == ((), False)
