@@ -35,7 +35,8 @@ class LeaderContact:
     def __init__(self, now: float) -> None:
         self.changed_at = now
         self._ticked_at = now
-        self._resumed_at = -math.inf
+        self._pause = _NO_GAP
+        """The last one. It outlasts its term, because the queued heartbeats may be those of a later leader."""
         self._leader: str | None = None
         self._term = 0
         """That of the last leader."""
@@ -48,7 +49,7 @@ class LeaderContact:
         """Call this every `TICK_S`, so that a pause of the process is noticed."""
         if now - self._ticked_at > PAUSE_S_MIN:
             self._gap = (self._settled(self._ticked_at), now)
-            self._resumed_at = now
+            self._pause = self._gap
         self._ticked_at = now
 
     def change(self, leader: str | None, term: int, heard_at: float, now: float) -> None:
@@ -76,8 +77,8 @@ class LeaderContact:
         return gap
 
     def _settled(self, heard_at: float) -> float:
-        start, end = self._gap
-        return min(start, heard_at) if heard_at < end + SETTLED_S else heard_at
+        starts = (start for start, end in (self._gap, self._pause) if heard_at < end + SETTLED_S)
+        return min((heard_at, *starts))
 
     def before(self, term: int, recorded_term: int, now: float) -> LostLeader | None:
         """Return the leader that was lost before a term's election; None if this server does not know."""
@@ -86,7 +87,7 @@ class LeaderContact:
             return None
         leader, _, heard_at, _ = losses[-1]
         end = self.changed_at if self._leader is not None else now
-        return {"ID": leader, "Seconds": end - heard_at, "WasPaused": self._resumed_at > heard_at}
+        return {"ID": leader, "Seconds": end - heard_at, "WasPaused": self._pause[1] > heard_at}
 
 
 class EarlierWrites:
