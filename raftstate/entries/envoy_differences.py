@@ -82,7 +82,7 @@ class Difference(Enum):
     REWRITE_GUARD = (
         "`PrefixRewrite` of a path with escapes, parameters, dot segments or repeated slashes",
         "responds with 400 if the result belongs to another route",
-        "decides by patterns, which also reject some harmless paths",
+        "decides by patterns, which reject some harmless paths, and can miss escapes in what a `PathRegex` matches",
     )
     JWT_STATUS = (
         "a denied request, if the service uses JWTs",

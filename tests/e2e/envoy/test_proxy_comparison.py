@@ -118,6 +118,15 @@ def test_the_suggested_filter_keeps_calls_from_critical_instances(mesh: PairedMe
         wait_until(lambda: [mesh.call(pairing, get()).status for pairing in PAIRINGS], equals=[status] * 4)
 
 
+def test_why_asks_the_permissions_of_every_split(mesh: PairedMesh) -> None:
+    splits = [{"Service": name, "Weight": 50} for name in ("alt", "api")]
+    entries = [HTTP, resolver("api"), {"Kind": "service-splitter", "Name": "api", "Splits": splits}]
+    entries += [denying({"PathPrefix": "/keys"}), denying() | {"Name": "alt"}]
+    mesh.configure(entries, HEALTHY, "http")
+    why = mesh.api.mesh.why({"source": "web", "destination": "api-builtin", "method": "GET", "path": "/keys"}).fetch()
+    assert (why["Cause"], "GET /keys" in why["Text"]) == ("denied", True)
+
+
 def test_a_write_warns_of_what_envoy_cannot_follow(mesh: PairedMesh) -> None:
     for service, warns in ("api-envoy", True), ("api-builtin", False):
         entry = denying({"PathRegex": "/[äö]"}) | {"Name": service}

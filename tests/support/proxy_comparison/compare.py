@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import compress, product
 
+from tests.support.promises import PATIENCE_S
 from tests.support.proxy_comparison import faults
 from tests.support.proxy_comparison.excuses import excuse
 from tests.support.proxy_comparison.mesh import KINDS, PairedMesh, pairings_of
@@ -108,7 +109,7 @@ class Comparison:
                 continue
             question = {"source": request.caller, "destination": f"{request.upstream}-{kind}"}
             question |= {"method": request.method, "path": request.target}
-            why = api.mesh.why(question).fetch()
+            why = api.mesh.why(question).fetch(takes_s=PATIENCE_S)
             self.counts[f"why: {why['Cause']}"] += 1
             if why["Cause"] not in (_WITHOUT_OBSTACLE if verdicts == {True} else ("denied",)):
                 yield f"why {question}: {why['Cause']}: {why['Text']}"

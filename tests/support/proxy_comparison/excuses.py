@@ -9,16 +9,13 @@ from tests.support.proxy_comparison.wire import Outcome, Request
 
 
 def excuse(model: Model, request: Request, pairing: Pairing, outcome: Outcome) -> Difference | None:
-    """Return the row by which Envoy may reject a request that the built-in proxy would forward."""
+    """Return the row by which one proxy may reject a request that the other would forward."""
     if outcome.receivers:
         return None
-    if (
-        pairing.caller == ENVOY
-        and outcome.status == 400
-        and is_unusual(request)
-        and model.may_reject_rewrite(request)
-    ):
-        return Difference.REWRITE_GUARD
+    if outcome.status == 400 and is_unusual(request) and model.may_reject_rewrite(request):
+        may_hide_from_regex = "%" in request.target.partition("?")[0] and "PathRegex" in repr(model.routes(request))
+        if pairing.caller == ENVOY or may_hide_from_regex:
+            return Difference.REWRITE_GUARD
     if pairing.callee != ENVOY:
         return None
     if outcome.status == 400 and request.values("trace_id"):

@@ -51,7 +51,7 @@ def pairings_of(request: wire.Request) -> list[Pairing]:
 
 class PairedMesh:
     def __init__(self, address: str, *, default_allow: bool) -> None:
-        self.api = Api(address)
+        self.api = Api(address, wait_s=PATIENCE_S)
         self.default_allow = default_allow
         keys = list(product((*CALLERS, GATEWAY), UPSTREAMS, PAIRINGS))
         self.ports = dict(zip(keys, free_ports(len(keys)), strict=True))

@@ -235,6 +235,9 @@ class PathCollector:
             service = next((target.service for target in active if not target.cluster), destination)
             routed = next((split.request for split in splits if split.leads_to(service)), None)
             caller, verdict = await self._verdict_of_identities(service, callers, local_callees, routed)
+            if self._request_line is not None and verdict.allowed:
+                for split in splits[1:]:
+                    verdict = await self._with_split(verdict, split, callers, local_callees, callees_by_target)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
@@ -484,6 +487,22 @@ class PathCollector:
             if isinstance(item, ResolverNode)
         ]
         return splits, f"service-{routed_by} {destination}"
+
+    async def _with_split(
+        self,
+        verdict: Verdict,
+        split: _Split,
+        callers: Sequence[InstanceStatus],
+        callees: Sequence[InstanceStatus],
+        callees_by_target: dict[Target, frozenset[tuple[str, str]]],
+    ) -> Verdict:
+        """Return a further split's verdict on the request, if its permissions say more than ``verdict`` does."""
+        for target in split.targets:
+            if own := [item for item in callees if item.key in callees_by_target.get(target, ())]:
+                _, other = await self._verdict_of_identities(target.service, callers, own, split.request)
+                says_more = other.by_request and not (other.allowed and verdict.by_request)
+                return other if verdict.allowed and says_more else verdict
+        return verdict
 
     async def _verdict_of_identities(
         self,
