@@ -21,6 +21,7 @@ DEPENDS_ON = "depends_on"
 """The parameter. Its value is a list of keys of `TABLES`. Servers up to release 0.9.0 reject it."""
 TABLES: dict[str, tuple[WatchKey, ...]] = {
     "instances": ((INSTANCE_LIST,),),
+    "nodes": (("nodes",),),
     "health": ((INSTANCE_LIST,), ("nodes",), ("checks",)),
     "intentions": (("intentions",),),
     "entries": (("config-all",),),

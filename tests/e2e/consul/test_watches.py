@@ -49,7 +49,7 @@ VARIANTS = {
     "catalog/node-services/{node}": ("?merge-central-config",),
     "catalog/gateway-services/{gateway}": ("catalog/gateway-services/out",),
     "health/service/{service}": ("?merge-central-config", "?passing&stale", "health/service/Web?cached"),
-    "health/state/{state}": ("?node-meta=env:prod",),
+    "health/state/{state}": ("?node-meta=env:prod", "?node-meta=env:prod&cached"),
     "health/ingress/{service}": ("?passing&cached",),
     "connect/intentions/exact": ("?source=db&destination=web",),
     "connect/intentions/check": ("?source=db&destination=web", "?source=db&destination=i1"),
@@ -113,6 +113,7 @@ def scripted() -> Iterator[Step]:
     yield register("passing", ID="in", Service="in", Kind="ingress-gateway")
     yield register("critical", ID="i1", Service="WEB", Port=80, Connect={"Native": True})
     yield register("critical", ID="in", Service="in", Kind="ingress-gateway")
+    yield put("catalog/register", {"Node": "n1", "Address": "127.1.0.1", "NodeMeta": {"env": "dev"}})
     yield entry("tcp-route", "web", Parents=[{"Name": "edge"}], Services=[{"Name": "db"}])
     yield entry("api-gateway", "edge", Listeners=[{"Name": "db", "Port": 81, "Protocol": "tcp"}])
     yield put("connect/intentions/exact?source=web&destination=db", {"Action": "allow"})

@@ -68,7 +68,9 @@ async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _checks(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.StreamResponse:
-    result = await read(ctx, request, query, params)
+    # The query's index covers the nodes' metadata, but that of a cached view covers only its rows.
+    tables = ["nodes"] if "node-meta" in request.query and "cached" in request.query else []
+    result = await read(ctx, request, query, params, depends_on=tables)
     if result.options.node_meta:
         nodes = await ctx.backend.query("catalog.nodes", {"node_meta": dict(result.options.node_meta)}, mode="stale")
         names = {row.node for row in nodes.decode(list[Node])}

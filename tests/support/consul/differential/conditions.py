@@ -157,3 +157,16 @@ def replaces_separate_checks(difference: Difference) -> bool:
 def hides_intentions(difference: Difference) -> bool:
     rules = (step.body.get("Rules", "") for step in difference.steps if step.method == "GRANT")
     return any('intentions = "deny"' in text for text in rules)
+
+
+def instances_share_port(difference: Difference) -> bool:
+    """Two instances of a service on one node have the port of the differing SRV record."""
+    port = int(difference.actual.split()[-2])
+    instances = set()
+    for step in difference.steps:
+        if step.kind in ("catalog register", "agent/service/register") and not step.has_failed:
+            row = step.body.get("Service", step.body)
+            if row.get("Port") == port:
+                name = row.get("Service") or row["Name"]
+                instances.add((step.body.get("Node", AGENT).lower(), name.lower(), row["ID"]))
+    return len(instances) > len({item[:2] for item in instances})

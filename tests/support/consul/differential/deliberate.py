@@ -197,6 +197,11 @@ DELIBERATE = (
         when.has('"Weight": 0', "Failover", "Redirect"),
     ),
     Deliberate(
+        "A resolver may redirect to a subset without naming a service.",
+        "It means the resolver's own service, as in a route or a split.",
+        r"^write service-resolver: refused -> 200.*ServiceSubset defined without",
+    ),
+    Deliberate(
         "A splitter may name a destination twice.",
         "Its weights are added.",
         r"^write service-splitter: refused -> 200.*split destination occurs more than once",
@@ -316,6 +321,12 @@ DELIBERATE = (
         r"^dns \w+ \w+: \.body\.extra TXT missing"
         r"|^dns \w+ TXT: \.body\.answer CNAME extra"
         r"|^dns (service|connect|query) (TXT: \.body|ANY: \.body\.answer TXT)[^|]* missing",
+    ),
+    Deliberate(
+        "If instances share an address and a port, their SRV record may have the weight of another one of them.",
+        "Both products return one record, and Consul picks the instance at random.",
+        r"^dns \w+ SRV: \.body\.answer SRV differs \| (\S+ \d+ 1) \d+ (\d+ \S+) \| \1 \d+ \2$",
+        when.instances_share_port,
     ),
     Deliberate(
         "A name that does not exist, or that ACLs hide, gets NXDOMAIN for every record type.",

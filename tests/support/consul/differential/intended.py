@@ -25,7 +25,7 @@ INTENDED = (
     Deliberate(
         "`catalog/services` omits the instances on nodes that the token may not read",
         "It closes a hole.",
-        r"^catalog/services: (\.body\S* missing|\.header extra)",
+        r"^catalog/services: (\.body\S* (missing|differs.*\| \{\}$)|\.header extra)",
         when.is_limited,
     ),
     Deliberate(

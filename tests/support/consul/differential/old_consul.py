@@ -31,7 +31,7 @@ ONLY_IN_OLD_CONSUL = (
     Deliberate(
         "`catalog/services` omits the instances on hidden nodes.",
         "`Catalog.ListServices` filtered only by service.",
-        r"^catalog/services: \.body\S* missing",
+        r"^catalog/services: \.body\S* (missing|differs.*\| \{\}$)",
         when.is_limited,
     ),
     Deliberate(
