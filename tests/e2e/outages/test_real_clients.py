@@ -1,6 +1,7 @@
-"""Real clients get through each outage at least as well as with Consul, which has the same outage at the same time.
+"""Real clients get through each outage at least as well as with Consul, and as with the last release.
 
-``pytest -s`` prints the table. Consul 1.7 cannot configure a current Envoy, so its built-in proxy stands in there.
+Both sides have the same outage at the same time. ``pytest -s`` prints the table. Consul 1.7 cannot configure a
+current Envoy, so its built-in proxy stands in there.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import math
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ import pytest
 
 from tests.support.nodes.dev_agent import LICTOR
 from tests.support.nodes.processes import need
+from tests.support.nodes.released import command, released
 from tests.support.outages.clients import CLIENTS, TRAEFIK, VAULT, Client, Envoy, Sidecar
 from tests.support.outages.site import CONSUL, OUTAGES, Site, await_writes
 from tests.support.ports import free_ports
@@ -100,21 +102,30 @@ def measure(outage: Outage, clients: list[Client]) -> dict[str, Cell]:
     return {name: cell.result() for name, cell in cells.items()}
 
 
-@pytest.mark.parametrize("outage", OUTAGES)
-def test_no_client_does_clearly_worse_than_with_consul(tmp_path: Path, outage: Outage) -> None:
+def compare(directory: Path, outage: Outage, peer_name: str, peer_program: Sequence[str]) -> None:
     need("psql", "envoy")
     with (
-        Site(tmp_path / "lictor", LICTOR, OUTAGES[outage]) as lictor,
-        Site(tmp_path / "consul", [CONSUL], OUTAGES[outage]) as consul,
+        Site(directory / "lictor", LICTOR, OUTAGES[outage]) as lictor,
+        Site(directory / "peer", peer_program, OUTAGES[outage]) as peer,
         ThreadPoolExecutor(4) as pool,
     ):
-        list(pool.map(Site.up, (lictor, consul)))
-        groups = [clients_of(consul), clients_of(lictor)]
+        list(pool.map(Site.up, (lictor, peer)))
+        groups = [clients_of(peer), clients_of(lictor)]
         list(pool.map(start, groups[0] + groups[1]))
         theirs, ours = pool.map(lambda clients: measure(outage, clients), groups)
-    theirs[Envoy.name] = theirs[Sidecar.name]
-    print(f"\n{outage.__name__:30} | {'Lictor':38} | Consul")
+    theirs.setdefault(Envoy.name, theirs[Sidecar.name])
+    print(f"\n{outage.__name__:30} | {'Lictor':38} | {peer_name}")
     for name, cell in ours.items():
         print(f"{name:30} | {cell} | {theirs[name]}")
     assert [name for name, cell in ours.items() if cell.is_clearly_worse(theirs[name])] == []
     assert [name for name, cell in ours.items() if cell.noticed_s == math.inf] == []
+
+
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_no_client_does_clearly_worse_than_with_consul(tmp_path: Path, outage: Outage) -> None:
+    compare(tmp_path, outage, "Consul", [CONSUL])
+
+
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_no_client_does_clearly_worse_than_with_the_last_release(tmp_path: Path, outage: Outage) -> None:
+    compare(tmp_path, outage, "The last release", command(released(), "-m", "cli"))

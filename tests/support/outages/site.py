@@ -17,7 +17,7 @@ from typing import Any
 from node.api.client.client import ApiClient
 from node.api.client.errors import ApiError
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.nodes.dev_agent import LICTOR, typed
+from tests.support.nodes.dev_agent import typed
 from tests.support.nodes.processes import running
 from tests.support.ports import free_ports
 from tests.support.promises import wait_until
@@ -38,7 +38,7 @@ class Site(ExitStack):
         directory.mkdir()
         self.directory = directory
         self.program = program
-        self.is_lictor = program == LICTOR
+        self.is_lictor = program[0] != CONSUL
         self.servers = [f"server-{number}" for number in range(servers)]
         self.ports = {name: dict(zip(PORTS, free_ports(len(PORTS)), strict=True)) for name in (*self.servers, AGENT)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
