@@ -31,6 +31,8 @@ def _previous_release(initials: str) -> Part:
 
 _E2E_FOLDERS = sorted(path.parent.name for path in Path(__file__).parents[1].glob("e2e/*/__init__.py"))
 _TRANSFERS = "python -m tests.property.transfers"
+_API = "python -m tests.support.consul.differential"
+_PROXIES = "python -m tests.support.proxy_comparison"
 PARTS = (
     Part("quick", command="pytest"),
     Part("merge", command="pytest --tier merge -m 'not smoke'"),
@@ -49,6 +51,10 @@ PARTS = (
     Part("new-view-seeds", command="python -m tests.simulation.views --seeds 100"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
+    Part("new-api-seeds", command=f'{_API} --seeds 300 --start "$(date +%s)"'),
+    Part("new-proxy-seeds", command=f"{_PROXIES} --seeds 100"),
+    Part("previous-release-api", command=f"{_API} --release --seeds 150"),
+    Part("previous-release-proxies", command=f"{_PROXIES} --release beside --seeds 40"),
     *map(_previous_release, ("a-d", "e", "f-l", "m-r", "s-z")),
     *map(_e2e, _E2E_FOLDERS),
     Part("chaos", files="chaos/*", workers=2),
