@@ -79,7 +79,7 @@ class Visibility:
             return Presence.DELETED
         if kind == KEY:
             return self._read(self._api.kv.entries(name), bool)
-        if kind in stored_kinds():  # Consul ignores the case of these names, and Lictor does not
+        if kind in stored_kinds():  # Consul ignores the case of these names, and a batch does not
             return self._read(self._api.config.entry(kind, name), lambda body: body["Name"] == name)
         if kind == INTENTION:
             destination = name.partition(" => ")[2].partition("/")[0]

@@ -28,6 +28,7 @@ from node.migration.importing.rows import (
 from node.migration.importing.shared_jwt import shared_jwt_changes
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.migration import IMPORTED_ID_HEADER
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.operations import IMPORT_PREFIX
 
 if TYPE_CHECKING:
@@ -49,16 +50,26 @@ def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
     for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
         for batch in split_batches(group):
             rejected += _write_batch(api, batch)
-    # A new object may have the secret, the name or the ID of a deleted one.
-    for change in sorted(
-        changes, key=lambda item: item.sign != DELETE or item.row.kind not in (TOKEN, *KINDS_WITH_IDS)
-    ):
+    for change in _replaced_first(changes):
         if change.row.kind in _SINGLE_KINDS:
             try:
                 _write_single(api, change)
             except Rejected as error:
                 rejected.append(_rejection(change, error))
     return rejected
+
+
+def _replaced_first(changes: Sequence[Change]) -> list[Change]:
+    """Move the deletions to the front that make room for a new object.
+
+    That may have the secret, the name or the ID of a deleted one. A node's write would go to its other spelling.
+    """
+    written_nodes = {name_key(item.row.name) for item in changes if item.row.kind == NODE and item.sign != DELETE}
+
+    def makes_room(row: Row) -> bool:
+        return name_key(row.name) in written_nodes if row.kind == NODE else row.kind in (TOKEN, *KINDS_WITH_IDS)
+
+    return sorted(changes, key=lambda item: item.sign != DELETE or not makes_room(item.row))
 
 
 def _importing(api: ApiClient) -> ApiClient:
