@@ -16,5 +16,5 @@ python -m venv "$work"
 "$work/bin/pip" install -q -r "$work/bounds.txt"
 
 "$work/bin/pytest" -q -o cache_dir="$work/cache" -m 'not slow and not external' \
-    tests/unit/node/{api/{dns,envoy,http/server/front},security} tests/unit/proxy/{authz,identity,matching}
+    tests/unit/node/{api/{dns,envoy,http/server/front},security} tests/unit/proxy/{authz,identity,router}
 PYTHONPATH=$PWD "$work/bin/python" -m cli demo

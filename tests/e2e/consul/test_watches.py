@@ -164,6 +164,12 @@ def generated(count: int) -> Iterator[Step]:
     return (step for step in steps if not step.is_read)
 
 
+def delete_expiring_token(lictor: Product) -> None:
+    """It would leave the list when it expires, but wake a watch only when the leader deletes it."""
+    (token,) = [row for row in lictor.call("GET", "acl/tokens") if row.get("ExpirationTime")]
+    lictor.call("DELETE", f"acl/token/{token['AccessorID']}")
+
+
 def blocking_requests(lictor: Product) -> Iterator[Step]:
     for name, route in routes_by_name().items():
         pattern = name.removeprefix("GET /v1/")
@@ -182,6 +188,7 @@ def blocking_requests(lictor: Product) -> Iterator[Step]:
 @pytest.mark.parametrize("random_steps", [0, pytest.param(400, marks=pytest.mark.slow)])
 def test_every_watch_wakes(random_steps: int, tmp_path: Path) -> None:
     with product(tmp_path / "lictor") as lictor, ExitStack() as stack:
+        delete_expiring_token(lictor)
         for step in setup():
             assert lictor.run(step, 0)["status"] == 200, (step, lictor.said)
         watches = [stack.enter_context(closing(Watch(lictor, step))) for step in blocking_requests(lictor)]

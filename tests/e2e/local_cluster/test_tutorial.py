@@ -72,7 +72,7 @@ class Shell:
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
+def shell(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     """A shell in a directory with a copy of the examples."""
     need("curl", "psql", "unshare", "setpriv", "ip")
     if not any(Path("/usr/lib/postgresql").glob("*/bin/initdb")):
@@ -82,6 +82,8 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         pytest.skip(f"needs user namespaces: {probe.stderr.strip()}")
     shutil.copytree(ROOT / "examples", tmp_path / "examples", symlinks=True)
     environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(tmp_path)}
+    # The real user nobody may own the usual directory.
+    environment["PYTEST_DEBUG_TEMPROOT"] = str(tmp_path_factory.mktemp("t"))
     with subprocess.Popen(
         [*PRIVATE_MACHINE, "bash"],
         cwd=tmp_path, env=environment, text=True,

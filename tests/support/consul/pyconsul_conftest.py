@@ -1,6 +1,7 @@
 """Fixtures for py-consul's own tests, which start a Lictor server instead of a Consul container.
 
 `tests.e2e.consul.test_pyconsul_suite` copies this file over the conftest.py of py-consul's source distribution.
+That has its own package ``tests``, so this file cannot import ours.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from node.config.file import load_config
+from node.processes.startup.process import NodeProcess
 from node.security.tls.certificates import ensure_local_pki
-from tests.support.nodes.in_process import whole_node
 
 CONSUL_VERSION = "1.20.6"
 """The version whose answers the tests expect."""
@@ -53,7 +54,7 @@ def serve(directory: Path, token: str = "") -> Iterator[int]:
     loop, over = asyncio.new_event_loop(), asyncio.Event()
 
     async def run() -> None:
-        node = whole_node(config, "server-1", on_stop=lambda why: loop.call_soon_threadsafe(over.set))
+        node = NodeProcess(config, config.node("server-1"), on_stop=lambda why: loop.call_soon_threadsafe(over.set))
         await node.start()
         await over.wait()
         await node.stop()

@@ -65,7 +65,7 @@ DELIBERATE = (
         when.token_meets_node_spellings,
     ),
     Deliberate(
-        "An entry or a denial needs the permissions for each stored or registered spelling of its service.",
+        "An entry or a denial needs the permissions for each registered spelling, and for an entry that it replaces.",
         "A rule for `db` must not change the traffic of `DB`.",
         r"^(write|delete|read) service-\w+: 200 -> (denied|absent)",
         when.token_meets_service_spellings,
