@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from proxy.logs.limited_log import BurstLog
@@ -22,6 +23,11 @@ OnAccept = Callable[[int, tuple[Any, ...]], None]
 """Receives a connection: its descriptor, which the callee now owns, and the peer's address."""
 
 
+def _accept_descriptor(sock: socket.socket) -> tuple[int, tuple[Any, ...]]:
+    accepted, address = sock.accept()
+    return accepted.detach(), address
+
+
 class Acceptor(Handler):
     """Accepts connections on ``sock`` and passes them to ``on_accept`` once started."""
 
@@ -29,6 +35,8 @@ class Acceptor(Handler):
         self._poller = poller
         self._sock = sock
         self._fd = sock.fileno()
+        self._accept = getattr(sock, "_accept", None) or partial(_accept_descriptor, sock)
+        """The public method makes a socket object, which adds up to a tenth to the cost of a proxied connection."""
         self._on_accept = on_accept
         self._log = BurstLog(log)
         self._accepting = False
@@ -82,7 +90,7 @@ class Acceptor(Handler):
             if not self._accepting:
                 break
             try:
-                accepted, address = self._sock.accept()
+                fd, address = self._accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 break
             except OSError as error:
@@ -91,7 +99,7 @@ class Acceptor(Handler):
                 self._retry_later(error)
                 break
             try:
-                self._on_accept(accepted.detach(), address)
+                self._on_accept(fd, address)
             except OSError as error:
                 self._log.warning(f"a connection from {address[0]} was lost immediately: {error.strerror}")
 
