@@ -59,6 +59,7 @@ DELIBERATE = (
         "ACL rules see a node in its stored spelling. A write in another spelling needs the permissions for both.",
         "A rule for `N2` must not give access to `n2`.",
         r"^(catalog|session|txn)[^:]*: 200 -> denied.*(node|session):(read|write)"
+        r"|^catalog deregister (Service|Check)ID: 200 -> denied.*service:write"
         r"|^(catalog deregister|session (renew|destroy))[^:]*: denied -> 200"
         r"|^(catalog|health|session|query execute)[^:]*: \.(body(\.Nodes?|\.Services|\.\*)?|header) (missing|extra)"
         r"|^dns \w+ \w+: (rcode [03] -> rcode [03]|\.body\S* (\w+ )?(missing|extra))",
