@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+name_key: Callable[[str], str] = str.lower
+"""Returns what all spellings of a service's or node's name have in common. Source: Consul's state indexes.
 
-def name_key(name: str) -> str:
-    """Return what all spellings of a service's or node's name have in common. Source: Consul's state indexes."""
-    return name.lower()
+A Python function would slow the scans of all services.
+"""
 
 
 class Spellings:

@@ -19,7 +19,7 @@ ONLY_IN_OLD_CONSUL = (
     Deliberate(
         "A node keeps its services if it is registered in another spelling.",
         "`ensureNodeTxn` took that for a rename.",
-        r"^(catalog register|txn[^:]*): (\.state\.\S+ (extra|differs)|refused -> 200)",
+        r"^(catalog register|txn[^:]*): (\.state\.\S+ (extra|differs)|refused -> 200|200 -> refused.*is stale)",
         when.respells_node_with_id,
     ),
     Deliberate(
