@@ -425,7 +425,8 @@ WAYS = [
     Way("empty-subset", routed(Kind="service-resolver", DefaultSubset="v2", Subsets=V2), "v2", "lictor why web api"),
     Way("clock-is-wrong", rows(**CLOCK, Output="the clock of host-3 is 90 s behind"), "clock of host-3", "NTP"),
     Way("host-is-silent", rows(**ALIVE, Output="no heartbeat"), "host-5 is not responding", "lictor cluster up"),
-    Way("server-ends", servers_end("server-3"), "server server-3 is down", "lictor cluster up"),
+    # These servers run no agent, so no missed heartbeat confirms that one is down.
+    Way("server-ends", servers_end("server-3"), "server server-3 is not responding", "lictor cluster up"),
     Way("quorum-is-lost", servers_end("server-2", "server-3"), "2 of 3 servers are down: server-2, server-3",
         "lictor cluster up", DOWN_AFTER_S),
 ]  # fmt: skip
