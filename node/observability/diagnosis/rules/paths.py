@@ -249,12 +249,14 @@ def denial(path: Path) -> Finding:
             reason=verdict.reason,
             pair=verdict.sides,
         )
-    if verdict.sides != (source, service) and name_key(intention) == name_key(f"{source} => {service}"):
-        return codes.DENIED_BY_INTENTION(
-            case=Case.OTHER_SPELLING, intention=intention, service=service, pair=verdict.sides
-        )
-    case = Case.EXACT if verdict.sides == (source, service) else Case.USUAL
-    return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service, target=target)
+    case = Case.USUAL
+    if verdict.sides == (source, service):
+        case = Case.EXACT
+    elif name_key(intention) == name_key(f"{source} => {service}"):
+        case = Case.OTHER_SPELLING
+    return codes.DENIED_BY_INTENTION(
+        case=case, intention=intention, caller=source, service=service, target=target, pair=verdict.sides
+    )
 
 
 def skipped_instances(path: Path) -> Iterator[tuple[InstanceStatus, ProbeResult]]:
