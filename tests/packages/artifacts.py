@@ -60,7 +60,7 @@ def build_0_5(directory: Path) -> None:
         run(source / "packaging/build", directory, PYTHON=PYTHON, LICTOR_PURE="1", PIP_USE_PEP517="1")
 
 
-def build_0_8(directory: Path) -> None:
+def build_last_release(directory: Path) -> None:
     with source_of(V0_9) as source:
         if (ROOT / DOWNLOADS).exists():
             (source / DOWNLOADS).parent.mkdir(parents=True)
@@ -101,7 +101,7 @@ BUILDS = {
     "debian": build_debian,
     "installed": install_package,
     "release-0-5": build_0_5,
-    "release-0-8": build_0_8,
+    "last-release": build_last_release,
 }
 
 

@@ -44,9 +44,9 @@ def package_0_5(artifacts: Path) -> Path:
 
 
 @pytest.fixture(scope="session")
-def package_0_8(artifacts: Path) -> Path:
-    """The Debian package of 0.8.0."""
-    (package,) = build_once(artifacts / "release-0-8").glob("*.deb")
+def last_package(artifacts: Path) -> Path:
+    """The Debian package of the last release."""
+    (package,) = build_once(artifacts / "last-release").glob("*.deb")
     return package
 
 

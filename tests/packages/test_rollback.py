@@ -1,4 +1,4 @@
-"""From 0.8.0's package to this one, back, and forward again, with the guide's commands and under traffic."""
+"""From the last release to this one, back, and forward again, with the guide's commands and under traffic."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 from node.version import LICTOR_VERSION
 from tests.packages.guides import steps
+from tests.support.nodes.released import RELEASES
 from tests.support.system.machines import Machine, Machines
 
 SERVERS = ("server-1", "server-2", "server-3")
@@ -27,11 +28,11 @@ TRAFFIC = {
 
 
 @pytest.fixture
-def machines(debian: Path, package_0_8: Path) -> Iterator[Machines]:
-    """Three servers and a client of 0.8.0. The client keeps writing keys, and calling ``api`` on the first server."""
+def machines(debian: Path, last_package: Path) -> Iterator[Machines]:
+    """Three old servers and a client. The client keeps writing keys, and calling ``api`` on the first server."""
     with Machines(debian) as machines:
         for name in (*SERVERS, "web"):
-            machines.add(name).upload(package_0_8)
+            machines.add(name).upload(last_package)
         machines.type("every host", "apt-get install -y ./lictor_*.deb")
         first = """
             lictor setup server
@@ -96,7 +97,7 @@ def roll_back(machines: Machines, package: Path) -> None:
         if name in SERVERS:
             machine.shell(AWAIT_HEALTH, timeout=300)
         machines.by_name["web"].wait_for(CALL)
-        await_version(machines, name, "0.8.0")
+        await_version(machines, name, RELEASES[-1].reported_version)
         failed = take_failed_calls(machines)
         # Each service has one instance, and calls wait only 5 s for a proxy that restarts.
         assert name in SIDECARS or not failed, f"in the rollback of {name}"
@@ -120,7 +121,7 @@ def assert_no_write_is_lost(machines: Machines) -> None:
 
 
 def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
-    machines: Machines, packages: Path, package_0_8: Path
+    machines: Machines, packages: Path, last_package: Path
 ) -> None:
     (package,) = packages.glob("*.deb")
     server = machines.by_name["server-1"]
@@ -136,7 +137,7 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     server.shell("lictor setup https")
     assert not take_failed_calls(machines)
 
-    roll_back(machines, package_0_8)
+    roll_back(machines, last_package)
     assert_no_write_is_lost(machines)
     accessor, secret = (json.loads(token)[field] for field in ("AccessorID", "SecretID"))
     server.shell(f"lictor acl token update -token {secret} -id {accessor} -description colleague")
