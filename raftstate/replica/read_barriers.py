@@ -27,6 +27,12 @@ def contact_ms(core: RaftCore, now: float) -> int:
     return int(age_s * 1000) if age_s < 1e9 else 2**31 - 1
 
 
+def _has_state(core: RaftCore) -> bool:
+    """False for a joining server that has received nothing yet. It would report an empty catalog."""
+    member = core.members.get(core.id)
+    return core.applied > 0 or (member is not None and member.voter)
+
+
 def _time_out(result: asyncio.Future[int | None]) -> None:
     if not result.done():
         result.set_exception(TimeoutError())
@@ -71,7 +77,8 @@ class ReadBarriers:
             core = self._running_core()
         except Stopped:
             return None
-        self._caught_up = self._caught_up or core.caught_up or self._start_until <= self._clock()
+        if not self._caught_up:
+            self._caught_up = core.caught_up or (self._start_until <= self._clock() and _has_state(core))
         return self._stamp(core) if self._caught_up else None
 
     def has_lease(self) -> bool:
@@ -133,8 +140,7 @@ class ReadBarriers:
         try:
             await self._conditions.until(lambda: core.caught_up, self._start_until - self._clock())
         except NoQuorum:
-            member = core.members.get(core.id)
-            if member is None or not member.voter:
+            if not _has_state(core):
                 raise NoQuorum(
                     "this server started with an empty disk and has not received the cluster's state yet: try "
                     "another server"

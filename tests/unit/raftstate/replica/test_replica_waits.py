@@ -127,6 +127,19 @@ async def test_without_a_leader_only_a_voter_ends_the_wait_with_its_old_state() 
             await waits.reads.barrier("stale")
 
 
+@in_virtual_time
+async def test_a_slowly_joining_server_refuses_stale_reads_until_it_has_a_state() -> None:
+    waits = Waits(Server(THREE.put(Member("a", "a", False))))
+    waits.reads.started()
+    waits.node.now += START_WAIT_S
+    with pytest.raises(NoQuorum, match="empty disk"):
+        await waits.reads.barrier("stale")
+    assert waits.reads.stale_stamp() is None
+    waits.node.core.receive("b", Heartbeat(1, 1, 1))
+    waits.node.core.apply_committed()
+    assert (await waits.reads.barrier("stale")).index == 1
+
+
 def test_stale_reads_wait_only_for_the_first_seconds() -> None:
     waits = Waits(Server())
     waits.reads.started()
