@@ -15,8 +15,10 @@ from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.entries.any_case import ANY_CASE_KINDS
+from raftstate.entries.checks import read_entry
+from raftstate.entries.kinds.service_intentions import SourceSchema
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
-from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY
+from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY, Intention
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
@@ -180,7 +182,7 @@ async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> l
     else:  # the name is a service name, even if it is also an instance ID
         own = intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)
     permissions = [own]
-    if row.action != ALLOW or row.permissions or row.jwt or row.ports:
+    if _can_deny(row):
         permissions += await _to_deny_other_spellings(own.name, stored)
     existing = await stored.query("intentions.get", {"id": row.id}) if row.id and command.resolve else None
     if existing:  # an intention that moves needs the permissions for both destinations
@@ -191,6 +193,19 @@ async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> l
 async def _set_entry_jwt(command: c.SetEntryJwt, stored: StoredRows) -> list[Permission]:
     others = await _to_deny_other_spellings(command.service, stored) if command.jwt else []
     return [intention_permission(command.service, WRITE), *others]
+
+
+def _can_deny(rule: Intention | SourceSchema) -> bool:
+    return bool(rule.action != ALLOW or rule.permissions or rule.jwt or rule.ports)
+
+
+def _entry_can_deny(command: c.SetConfigEntry) -> bool:
+    try:
+        normalized = check_entry(INTENTIONS, command.name, command.entry)
+    except BadEntry:
+        return True
+    entry = read_entry(INTENTIONS, command.name, normalized)
+    return bool(entry.jwt) or any(map(_can_deny, entry.sources or ()))
 
 
 async def _to_deny_other_spellings(destination: str, stored: StoredRows) -> list[Permission]:
@@ -224,7 +239,7 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: S
     permissions += [service_write(name) for name in others]
     if not isinstance(command, c.SetConfigEntry):
         return permissions
-    if command.kind == INTENTIONS:
+    if command.kind == INTENTIONS and _entry_can_deny(command):
         permissions += await _to_deny_other_spellings(command.name, stored)
     if command.kind not in KINDS:
         return permissions  # the state machine rejects it

@@ -109,6 +109,23 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
     assert [item.name for item in needed] == ["web", "WEB"]
 
 
+async def test_only_an_intentions_entry_that_can_deny_needs_the_other_spellings() -> None:
+    backend = await stored_state()
+    allow = {"Name": "db", "Action": "allow"}
+    jwt = {"Providers": [{"Name": "okta"}]}
+    await assert_needs(backend, c.SetConfigEntry("service-intentions", "Web", {"Sources": [allow]}), "intention:Web")
+    for entry in (
+        {"Sources": [allow, {"name": "api", "action": "deny"}]},
+        {"Sources": [{"Name": "db", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]},
+        {"Sources": [allow | {"Ports": ["admin"]}]},
+        {"Sources": [allow | {"JWT": jwt}]},
+        {"Sources": [allow], "JWT": jwt},
+        {"Sources": "invalid"},
+    ):
+        command = c.SetConfigEntry("service-intentions", "Web", entry)
+        await assert_needs(backend, command, "intention:Web intention:web")
+
+
 async def test_selectors_apply_to_the_visible_rows_and_do_not_reveal_the_others() -> None:
     backend = await stored_state(c.RegisterNode(Node("m", "10.0.0.2")))
     denials = ('service "db" { policy = "deny" }', 'node "hidden" { policy = "deny" }')
