@@ -19,6 +19,7 @@ from raftstate.model.values.address import host_port
 from raftstate.model.values.caller_name import caller_name
 from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.name_case import name_key
 
 ATTEMPTS_MAX = 3
 SUSPECT_S = 10.0
@@ -73,13 +74,13 @@ def via_of(endpoint: Endpoint, paths: Mapping[str, GatewayPath]) -> Via | None:
 
 def paths_to(callees: Iterable[Endpoint], upstreams: Iterable[SidecarUpstream]) -> dict[str, GatewayPath]:
     """Return the gateways, by cluster, of the upstreams that route to these instances."""
-    services = {(callee.service.lower(), callee.cluster) for callee in callees}
+    services = {(name_key(callee.service), callee.cluster) for callee in callees}
     return {
         target.cluster: upstream.gateway_paths[target.cluster]
         for upstream in upstreams
         if upstream.plan is not None
         for target in upstream.plan.targets.values()
-        if target.cluster in upstream.gateway_paths and (target.service.lower(), target.cluster) in services
+        if target.cluster in upstream.gateway_paths and (name_key(target.service), target.cluster) in services
     }
 
 

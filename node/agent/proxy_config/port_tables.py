@@ -12,6 +12,7 @@ from node.backend.selection.peer_plans import exports_by_name
 from node.backend.state_reads.live_views import View, ViewSet
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.values.clusters import peer_of, split_service_key
+from raftstate.model.values.name_case import name_key
 
 
 class _Views(NamedTuple):
@@ -62,5 +63,5 @@ def _stored_table(view: View, key: str) -> PortTable:
     service, cluster = split_service_key(key)
     if not peer_of(cluster):
         return next(iter(view.typed(PortTable)), PortTable())
-    export = exports_by_name(view).get(service.lower())
+    export = exports_by_name(view).get(name_key(service))
     return export.ports if export is not None else PortTable()

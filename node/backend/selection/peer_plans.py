@@ -24,6 +24,7 @@ from raftstate.model.proxy.plan import (
 from raftstate.model.rows.peering import ExportedService
 from raftstate.model.values.clusters import peer_of
 from raftstate.model.values.listener_name import is_listener
+from raftstate.model.values.name_case import name_key
 
 Exports = Mapping[str, ExportedService]
 """By the ID of a target in a peer."""
@@ -53,7 +54,7 @@ class PeerPlan:
         exports = {
             target.id: export
             for target in self._targets
-            if (export := exports_by_name(self._views[target.cluster]).get(target.service.lower())) is not None
+            if (export := exports_by_name(self._views[target.cluster]).get(name_key(target.service))) is not None
         }
         if self._completed is None or self._completed[0] != exports:
             self._completed = exports, with_exports(plan, exports)
@@ -74,7 +75,7 @@ class PeerPlan:
 def exports_by_name(view: View) -> dict[str, ExportedService]:
     """Return the services in a view of a peer's exports, by name in lower case."""
     rows = partial(view.typed, tuple[ExportedService, ...])
-    return view.memo("by name", lambda: {item.name.lower(): item for row in rows() for item in row})
+    return view.memo("by name", lambda: {name_key(item.name): item for row in rows() for item in row})
 
 
 def with_exports(plan: Plan, exports: Exports) -> Plan:

@@ -20,6 +20,7 @@ from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, InstanceHealth
 from raftstate.model.rows.intention import ENFORCE, MODE_KEY, MODES
 from raftstate.model.values.filter import BadFilter, compile_filter
+from raftstate.model.values.name_case import name_key
 
 _LIMITS = {
     "MaxConnections": "max_connections",
@@ -160,7 +161,7 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
     proxy = row.service.proxy
     status = row.status()
     own_name = proxy.destination_service_name if proxy is not None else service.service
-    is_gateway = bool(destination) and own_name != destination and own_name.lower() != destination.lower()
+    is_gateway = bool(destination) and own_name != destination and name_key(own_name) != name_key(destination)
     port_name = target.port if target is not None else msgspec.UNSET
     if row.target_ports:
         is_gateway = False
@@ -203,7 +204,7 @@ def _may_serve(row: InstanceHealth, target: Target) -> bool:
     proxy = row.service.proxy
     if proxy is None:
         return False
-    is_gateway = proxy.destination_service_name.lower() != target.service.lower()
+    is_gateway = name_key(proxy.destination_service_name) != name_key(target.service)
     return is_gateway or any(item.name == target.port for item in row.service.declared_ports)
 
 
