@@ -35,7 +35,11 @@ def check_out(commit: str, tree: Path) -> None:
         for name in _LINKED:
             (clone / name).rename(clone / LIBRARY / name)
             (clone / name).symlink_to(ROOT / name)
-        clone.rename(tree)
+        try:
+            clone.rename(tree)
+        except OSError:
+            if not tree.exists():  # otherwise a part that runs at the same time has created it
+                raise
 
 
 def require_current_program(tree: Path) -> None:
