@@ -132,13 +132,17 @@ def test_a_write_warns_of_what_envoy_cannot_follow(mesh: PairedMesh) -> None:
         entry = denying({"PathRegex": "/[äö]"}) | {"Name": service}
         warnings = mesh.api.config.batch_warnings([{"ConfigEntry": entry}])
         assert any("Permissions[0]: the Envoy of" in text for text in warnings) is warns
-    mesh.configure([HTTP, resolver("api")], HEALTHY, "http")
+    mesh.configure([HTTP, resolver("api", Failover={"*": {"Service": "alt"}}), resolver("alt")], HEALTHY, "http")
+    failover = {"Failover": {"*": {"Service": "api-builtin"}}}
     route = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"RequestTimeout": "1s"}}
+    to_failover = {**route, "Destination": {"Service": "api-builtin", "RequestTimeout": "1s"}}
     for kind, fields, text in (
         ("splitter", {"Splits": [{"Weight": 100}], "Sticky": {"Header": "user"}}, "at random"),
-        ("resolver", {"RequestTimeout": "1s"}, "a single timeout"),
-        ("router", {"Routes": [route]}, "a single timeout"),
-        ("resolver", {"RequestTimeout": "0s"}, ""),
+        ("resolver", {"RequestTimeout": "1s", **failover}, "a single timeout"),
+        ("router", {"Routes": [to_failover]}, "a single timeout"),
+        ("resolver", {"RequestTimeout": "1s"}, ""),
+        ("router", {"Routes": [route]}, ""),
+        ("resolver", {"RequestTimeout": "0s", **failover}, ""),
         ("defaults", {"Protocol": "http"}, ""),
     ):
         entry = {"Kind": f"service-{kind}", "Name": "alt-builtin", **fields}

@@ -57,7 +57,7 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
     about_hosts = await _forbidden_hosts(ctx, _certificate_hosts(entries, stored))
     readable = {key: entry for key, entry in entries.items() if _may_read(ctx, *key)}
     about_envoy = await envoy_warnings(ctx, stored, readable, intentions)
-    about_meaning = await _other_meanings(ctx, entries, intentions)
+    about_meaning = await _other_meanings(ctx, stored, entries, intentions)
     warnings = await warnings_with(set(services))
     if not warnings:
         return [*about_ports, *about_hosts, *about_envoy, *about_meaning]
@@ -70,7 +70,7 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
 
 
 async def _other_meanings(
-    ctx: Context, entries: dict[tuple[str, str], Any], intentions: list[Intention]
+    ctx: Context, stored: dict[tuple[str, str], Any], entries: dict[tuple[str, str], Any], intentions: list[Intention]
 ) -> list[str]:
     """Warn of the rules that Consul or Envoy reads differently."""
     rows = {key: entry for key, entry in entries.items() if entry is not None}
@@ -80,7 +80,7 @@ async def _other_meanings(
         text for key, fields in rows.items() for text in other_meanings(*key, fields, default_allow=ctx.default_allow)
     )
     in_consul = await asyncio.to_thread(list[str], islice(texts, WARNINGS_MAX))
-    return in_consul + await unfollowed_by_envoy(ctx, rows)
+    return in_consul + await unfollowed_by_envoy(ctx, rows, stored | entries)
 
 
 def _certificate_hosts(

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from node.api.http.requests.context import Context
+from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.lint import WARNINGS_MAX
 from raftstate.entries.lint.envoy import differences_in
 from raftstate.model.proxy.protocol import declared_protocol
@@ -77,11 +79,15 @@ async def envoy_warnings(
     return warnings
 
 
-async def unfollowed_by_envoy(ctx: Context, rows: Entries) -> list[str]:
+async def unfollowed_by_envoy(ctx: Context, rows: Entries, after: Entries) -> list[str]:
     """Return the warnings about settings that a running Envoy treats differently. ``rows`` include intentions."""
-    found = [
-        (kind, name, *item) for (kind, name), fields in rows.items() for item in differences_in(kind, name, fields)
-    ]
+    existing = AnyCaseEntries({key: entry for key, entry in after.items() if entry is not None})
+    differences = (
+        (kind, name, *item)
+        for (kind, name), fields in rows.items()
+        for item in differences_in(kind, name, fields, existing)
+    )
+    found = await asyncio.to_thread(lambda: list(differences))
     if not found:
         return []
     _, with_envoy = await _services_with_proxies(ctx)
