@@ -32,6 +32,10 @@ def has_stopped(store: Store, node: str) -> bool:
 
 
 def departed(store: Store, failed: Iterable[str], servers: Container[str]) -> list[str]:
-    """Return the failed nodes to deregister. A server stays while Raft counts on it."""
-    stopped = (node for node in failed if node not in servers and has_stopped(store, node))
+    """Return the failed nodes to deregister.
+
+    A server stays while Raft counts on it. So does a node with a session that has survived the agent's failure.
+    """
+    unneeded = (node for node in failed if node not in servers and node not in store.sessions.by_node)
+    stopped = (node for node in unneeded if has_stopped(store, node))
     return sorted(node for node in stopped if store.checks.rows[node, SERF_HEALTH].status == CRITICAL)
