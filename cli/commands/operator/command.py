@@ -169,6 +169,7 @@ def new_cluster(args: Args) -> None:
     allow_new_cluster(node)
     echo("The servers are starting a new, empty cluster. See: lictor operator raft list-peers")
     echo("It has a new CA, so calls between sidecars can fail until you restore a backup.")
+    echo("It has no intentions either, so the default policy applies to the calls that you had denied.")
     echo("To bring back the data: lictor snapshot restore -foreign -recovery-file FILE BACKUP")
 
 
