@@ -39,6 +39,8 @@ CLIENT = """
 import socket, sys
 try:
     sock = socket.create_connection((sys.argv[1], int(sys.argv[2])), float(sys.argv[3]))
+except ConnectionResetError:  # the reset has arrived before this process saw the handshake end
+    sys.exit(print("reset"))
 except OSError as error:
     sys.exit(print(type(error).__name__))
 sock.settimeout(30)
