@@ -66,7 +66,7 @@ class ServerConsensus:
         self._node = node
         self._storage = storage
         self._rejection_reason = rejection_reason
-        self._on_cluster_id = on_cluster_id
+        self.cluster_id_callbacks = [on_cluster_id]
         self._on_failure = on_failure
         self.faults = FaultFilter(enabled=config.fault_injection)
         self.transport = self._make_transport()
@@ -176,7 +176,8 @@ class ServerConsensus:
         offer_protocols(self.transport.context, RAFT_PROTOCOLS, cluster_id)
         assert self.transport.notice_context is not None
         offer_protocols(self.transport.notice_context, NOTICE_PROTOCOLS, cluster_id)
-        self._on_cluster_id()
+        for callback in self.cluster_id_callbacks:
+            callback()
 
     def _replica_failed(self, error: BaseException) -> None:
         try:

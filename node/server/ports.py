@@ -43,6 +43,7 @@ class ServerPorts:
             on_connected=hosts.expired.note_use,
             link_endpoint=self._link_endpoint,
         )
+        core.consensus.cluster_id_callbacks.append(self.listener.drop_other_clusters)
         core.lifecycle.add_part(start=self._open_link_ports, stop=self._wan_port.close)
 
     def use_renewed_certificate(self) -> None:

@@ -43,6 +43,13 @@ class Announcements:
         self.on_cluster_id: Callable[[str], None] = lambda _cluster_id: None
         """Called when the cluster's id becomes known, or changes."""
 
+    def announce_cluster_id(self, core: RaftCore) -> None:
+        """Announce the cluster's ID if it has changed."""
+        cluster_id = _newest_cluster_id(core)
+        if cluster_id != self.cluster_id:
+            self.cluster_id = cluster_id
+            self.on_cluster_id(cluster_id)
+
     def announce(self, core: RaftCore) -> None:
         """Announce what has changed."""
         members = core.members
@@ -50,10 +57,7 @@ class Announcements:
             previous, self._members = self._members, members
             if members != previous:
                 self._peers.set_peers({m.id: m.address for m in members.all if m.id != core.id})
-        cluster_id = _newest_cluster_id(core)
-        if cluster_id != self.cluster_id:
-            self.cluster_id = cluster_id
-            self.on_cluster_id(cluster_id)
+        self.announce_cluster_id(core)
         if core.role != self._role:
             self._role = core.role
             _ELECTIONS.labels(ROLES[core.role]).add()

@@ -171,6 +171,7 @@ class Replica:
             after=self._after_pump,
             on_failure=self._fail,
         )
+        self.announcements.announce_cluster_id(self._core)  # before a message from another cluster can arrive
         self._driver.wake()
 
     async def stop(self) -> None:

@@ -116,6 +116,8 @@ class _PendingConnection(msgspec.Struct, eq=False):
     joins: bool = False
     """Whether this is a join request, which has no certificate."""
     is_probe: bool = False
+    cluster_id: str = ""
+    """The cluster that the peer has named, if any."""
     link: LinkEndpoint | None = None
     """Set if it claims to come from another cluster's server."""
 
@@ -188,6 +190,8 @@ class Listener:
         self._rejected_at = float("-inf")
         self._scheduled: asyncio.Handle | None = None
         self._connections: set[ServerConnection] = set()
+        self._unchecked: list[tuple[_PendingConnection, asyncio.Transport]] = []
+        """Connections that named a cluster before this server knew its own."""
         self._losses = ConnectionLosses()
         self._rejection_log = BurstLog(log)
         self._recurring_log = LimitedLog(log, interval_s=24 * 3600.0)
@@ -306,13 +310,10 @@ class Listener:
         protocols = alpn_offered(data)
         if self._divert is not None and self._divert(pending.sock, pending.address, protocols):
             return
-        peer_cluster_id = cluster_offered(protocols)
-        own_cluster_id = self._cluster_id()
-        if peer_cluster_id and own_cluster_id and peer_cluster_id != own_cluster_id:
+        pending.cluster_id = cluster_offered(protocols)
+        if cause := self._other_cluster(pending):
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
-            self._reject(
-                pending, f"it belongs to cluster {peer_cluster_id}, but this server belongs to {own_cluster_id}"
-            )
+            self._reject(pending, cause)
             return
         if self._link_endpoint is not None and (origin := link_origin(protocols)):
             try:
@@ -332,6 +333,31 @@ class Listener:
             self._reject(pending, reason)
         else:
             self._schedule()
+
+    def _other_cluster(self, pending: _PendingConnection) -> str:
+        """Return why a peer's cluster is rejected; empty if it is this server's, or if either is unknown."""
+        own = self._cluster_id()
+        if own and pending.cluster_id not in ("", own):
+            return f"it belongs to cluster {pending.cluster_id}, but this server belongs to {own}"
+        return ""
+
+    def _check_cluster(self, pending: _PendingConnection, transport: asyncio.Transport) -> None:
+        """Check again after the handshake, or leave that to `drop_other_clusters`. Raises PkiError."""
+        if cause := self._other_cluster(pending):
+            raise PkiError(cause)
+        if pending.cluster_id and not self._cluster_id():
+            self._unchecked = [(other, link) for other, link in self._unchecked if not link.is_closing()]
+            self._unchecked.append((pending, transport))
+
+    def drop_other_clusters(self) -> None:
+        """Close the connections that were accepted only because this server did not know its cluster yet."""
+        if not self._cluster_id():
+            return
+        for pending, transport in self._unchecked:
+            if (cause := self._other_cluster(pending)) and not transport.is_closing():
+                self._log_rejection(pending.address, cause)
+                transport.abort()
+        self._unchecked.clear()
 
     @staticmethod
     def _send_alert(pending: _PendingConnection, alert: bytes) -> None:
@@ -417,6 +443,7 @@ class Listener:
                 peer = named_peer(ssl_object, self._datacenter)
                 self._serve_joining(peer, self._renewal_methods(trust_anchor(ssl_object)), transport, early)
             else:
+                self._check_cluster(pending, transport)
                 self._serve(peer_of(ssl_object, self._datacenter), transport, early)
         except PkiError as error:
             self._log_rejection(pending.address, str(error), recurring=isinstance(error, OlderRelease))

@@ -81,3 +81,28 @@ async def test_a_recovered_server_rejects_its_old_cluster_while_it_loads(tmp_pat
             may_load.set()
             recovered = await starting
         (await recovered.backend.apply(KVSet("key", b"1"))).unwrap()
+
+
+@pytest.mark.slow
+async def test_a_server_drops_the_links_that_another_cluster_opened_while_it_loaded(tmp_path, monkeypatch) -> None:
+    """It would otherwise follow that cluster's leader, with a different log."""
+    async with cluster(tmp_path, servers=3) as made:
+        await made.leader()
+        old, *survivors = names = sorted(made.servers)
+        await asyncio.gather(*map(made.stop_server, names))
+        for name in survivors:
+            peers = parse_peers(",".join(names), made.config)
+            await asyncio.to_thread(force_members, made.config, made.config.node(name), peers)
+        await asyncio.gather(*map(made.start_server, survivors))
+        links = (await made.leader()).core.consensus.transport
+        start = Replica.start
+
+        async def slow_start(replica: Replica, *members) -> None:
+            await eventually(lambda: old in links.connected)
+            await start(replica, *members)
+            assert replica.cluster_id, "it must be known before the next message"
+
+        monkeypatch.setattr(Replica, "start", slow_start)
+        back = await made.start_server(old)
+        await eventually(lambda: old not in links.connected or back.replica.leader)
+        assert back.replica.leader is None
