@@ -70,7 +70,9 @@ class Operator:
             api.put("/v1/config", entry)
         for source in ("edge", "web"):
             api.put("/v1/connect/intentions/exact", {"Action": "allow"}, {"source": source, "destination": "shop"})
-        stack.enter_context(running([sys.executable, "-m", "cli", "gateway", "edge"], env=lictor.environment()))
+        log = stack.enter_context((lictor.directory / "edge.log").open("w"))
+        gateway = [sys.executable, "-m", "cli", "gateway", "edge"]
+        stack.enter_context(running(gateway, env=lictor.environment(), stdout=log, stderr=log))
         self.add(0)
         self.add(1)
         lictor.stand("web", "web-1", upstreams="shop", host=1)
@@ -129,6 +131,11 @@ class Operator:
         self.lictor.revive()
         self.await_serving()
 
+    def await_reconnection(self, log: str) -> None:
+        """Until then, a caller misses a drain, and the application's exit can cut one of its calls."""
+        path = self.lictor.directory / log
+        wait_until(lambda: "reconnected to the agent" in path.read_text(), explain=path.read_text)
+
     # Operations
 
     def deploy(self) -> None:
@@ -148,9 +155,11 @@ class Operator:
 
     def restart_gateway_agent(self) -> None:
         self.restart_node("client-1")
+        self.await_reconnection("edge.log")
 
     def restart_caller_agent(self) -> None:
         self.restart_node("client-2")
+        self.await_reconnection("web-1/sidecar.log")
 
     def restart_server(self) -> None:
         """Restart the leader, unless it is the server that the monitor asks."""
