@@ -43,7 +43,7 @@ def main(arguments: Sequence[str], tree: Path = TREE) -> int:
 
 
 def _matching(tree: Path, pattern: str) -> list[str]:
-    paths = (tree / TESTS).rglob(Path(pattern).name)
+    paths = [path for path in (tree / TESTS).rglob(Path(pattern).name) if path.suffix == ".py"]
     names = [path.relative_to(tree / TESTS).as_posix() for path in paths if may_start_the_program(tree, path)]
     names = [name for name in names if name not in EXCLUSIONS]
     if not names:
