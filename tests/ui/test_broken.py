@@ -14,6 +14,7 @@ from playwright.async_api import Browser, Page, expect
 
 from cli.main import main
 from node.observability.diagnosis.rules import load
+from tests.support.nodes.small_mesh import poll
 from tests.support.promises import PATIENCE_S, Since
 from tests.ui.broken import SERVICES, WAYS, Stage, Way, stage
 
@@ -78,8 +79,10 @@ async def test_the_cause_comes_first(shown: Stage, page: Page, capsys: pytest.Ca
         since.took(way.begins_s + TOLD_S, f"{way.name} on the page")
         cure = re.compile(f"{re.escape(way.remedy)}|Allow web to call api", re.IGNORECASE)  # the latter is a button
         await expect(first).to_contain_text(cure)
-        _, cause, remedy, *_ = await status(shown, capsys)
-        assert way.cause.lower() in cause.lower()
-        assert way.remedy.lower() in remedy.lower()
+        # If the caller's report arrives before the destination's, the cause is briefly in the caller's words.
+        since = Since()
+        lines = await poll(lambda: status(shown, capsys), lambda lines: way.cause.lower() in lines[1].lower())
+        since.took(TOLD_S, f"{way.name} in the command")
+        assert way.remedy.lower() in lines[2].lower()
     await expect(page.locator(".alerts li")).to_have_count(0, timeout=PATIENCE_S * 1000)
     assert [one for one in faults if not one.startswith("Failed to load resource")] == []
