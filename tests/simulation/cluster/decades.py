@@ -18,7 +18,7 @@ MEASURED_YEARS = (11, 18, 25)
 """At their ends, no host is absent, and no old CA is trusted."""
 GROWTH_MAX = 3
 """Less than one entry in two years. Sizes also vary with the server that each agent uses, but do not keep growing."""
-BACKUPS = "files", "backups"
+BACKUPS = "files", "*.snap"
 BACKUPS_PER_SERVER = 30
 AGENT_OFF = {1, 2, 3, 6, 7, 8, 13, 14, 15, 20, 21, 22}
 SERVER_OFF = {5, 6, 7, 16, 17, 18}

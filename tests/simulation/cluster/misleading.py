@@ -278,7 +278,7 @@ def boot_copies(world: World, host: Host) -> None:
             log = _log_since(start)
             _expect(" a copy of " in log, f"the copy has logged:\n{log}")
             if fault is not None:
-                status = _await_output(world.a_server(besides=host), "status", f"{host.name} is down")
+                status = _await_output(world.a_server(besides=host), "status", f"{host.name} is unreachable")
                 _forbid(f"The agent on {host.name} exited" in status, "status blames the original for its copy")
             copy.power_off()
 

@@ -10,6 +10,7 @@ import gc
 from collections import Counter, deque
 from collections.abc import Iterator
 from functools import cache, partial
+from pathlib import Path
 from types import FrameType, ModuleType
 
 from tests.simulation.cluster import checks
@@ -117,11 +118,16 @@ def _require_no_growth(world: World, before: Counter[tuple[str, str]]) -> None:
     require(not grown, "\n".join([f"after {ROUNDS} rounds of churn:", *sorted(grown)]))
 
 
+def _kind_of(file: Path) -> str:
+    """Backups are counted apart from the list of them in the same directory."""
+    return "*.snap" if file.match("backups/*.snap") else file.parent.name
+
+
 def measure(world: World) -> Counter[tuple[str, str]]:
     """Return each program's sizes, summed over the hosts: client agents move between servers with their watches."""
     sizes: Counter[tuple[str, str]] = Counter()
     for host in world.hosts:
-        sizes.update(("files", path.parent.name) for path in host.directory.rglob("*"))
+        sizes.update(("files", _kind_of(path)) for path in host.directory.rglob("*"))
         for process in host.processes:
             for name, size in _sizes(process):
                 for table in COUNTED_AS.get(name, (name,)):
