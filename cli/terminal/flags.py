@@ -376,7 +376,12 @@ def usage(command: Command, name: str) -> str:
     return "\n".join(lines)
 
 
-def _flag_lines(flags: Sequence[Flag]) -> list[str]:
+def _with_aliases(flag: Flag) -> list[Flag]:
+    return [flag, *(Flag(alias, f"same as -{flag.name}", flag.value, switch=flag.switch) for alias in flag.aliases)]
+
+
+def _flag_lines(declared: Sequence[Flag]) -> list[str]:
+    flags = [spelling for flag in declared for spelling in _with_aliases(flag)]
     labels = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
     width = min(max(len(text) for text in labels), 34)
     return [f"{text:<{width}}  {_flag_help(flag)}" for text, flag in zip(labels, flags, strict=True)]
