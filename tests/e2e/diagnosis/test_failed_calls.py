@@ -197,7 +197,7 @@ async def test_one_hung_endpoint_is_reported_while_most_requests_succeed(mesh: S
             orders.fault = ""
             for _ in range(10):
                 await mesh.get("/orders/7", via="till")
-            orders.fault = "late"
+            orders.fault = "hang"  # a busy proxy can mistake a late response for a success
             await orders.call(IMPATIENT_S)
             return str((await mesh.status())["Troubles"])
 
