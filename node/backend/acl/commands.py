@@ -19,6 +19,7 @@ from raftstate.entries.checks import read_entry
 from raftstate.entries.kinds.service_intentions import SourceSchema
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY, Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
@@ -191,12 +192,17 @@ async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> l
 
 
 async def _set_entry_jwt(command: c.SetEntryJwt, stored: StoredRows) -> list[Permission]:
-    others = await _to_deny_other_spellings(command.service, stored) if command.jwt else []
+    others = await _to_deny_other_spellings(command.service, stored) if _requires_jwt(command.jwt) else []
     return [intention_permission(command.service, WRITE), *others]
 
 
+def _requires_jwt(jwt: JwtRequirement | None) -> bool:
+    """An empty requirement clears the stored one."""
+    return jwt not in (None, JwtRequirement())
+
+
 def _can_deny(rule: Intention | SourceSchema) -> bool:
-    return bool(rule.action != ALLOW or rule.permissions or rule.jwt or rule.ports)
+    return bool(rule.action != ALLOW or rule.permissions or _requires_jwt(rule.jwt) or rule.ports)
 
 
 def _entry_can_deny(command: c.SetConfigEntry) -> bool:
@@ -205,7 +211,7 @@ def _entry_can_deny(command: c.SetConfigEntry) -> bool:
     except BadEntry:
         return True
     entry = read_entry(INTENTIONS, command.name, normalized)
-    return bool(entry.jwt) or any(map(_can_deny, entry.sources or ()))
+    return _requires_jwt(entry.jwt) or any(map(_can_deny, entry.sources or ()))
 
 
 async def _to_deny_other_spellings(destination: str, stored: StoredRows) -> list[Permission]:
@@ -239,8 +245,9 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: S
     permissions += [service_write(name) for name in others]
     if not isinstance(command, c.SetConfigEntry):
         return permissions
-    if command.kind == INTENTIONS and _entry_can_deny(command):
-        permissions += await _to_deny_other_spellings(command.name, stored)
+    to_deny = await _to_deny_other_spellings(command.name, stored) if command.kind == INTENTIONS else []
+    if to_deny and _entry_can_deny(command):
+        permissions += to_deny
     if command.kind not in KINDS:
         return permissions  # the state machine rejects it
     if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions

@@ -23,6 +23,7 @@ from raftstate.model.rows.acl import (
 )
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import MODE_KEY, Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state import commands as c
 from raftstate.state.acl_grants import resolve
 from tests.support.api.acl import ROOT, token_with
@@ -124,6 +125,17 @@ async def test_only_an_intentions_entry_that_can_deny_needs_the_other_spellings(
     ):
         command = c.SetConfigEntry("service-intentions", "Web", entry)
         await assert_needs(backend, command, "intention:Web intention:web")
+
+
+async def test_clearing_a_jwt_requirement_denies_nothing() -> None:
+    backend = await stored_state()
+    allow = Intention(source_name="db", destination_name="Web", action="allow", jwt=JwtRequirement())
+    for command in (
+        c.UpsertIntention(allow, resolve=False),
+        c.SetEntryJwt("Web", JwtRequirement()),
+        c.SetConfigEntry("service-intentions", "Web", {"Sources": [{"Name": "db", "Action": "allow"}], "JWT": {}}),
+    ):
+        await assert_needs(backend, command, "intention:Web")
 
 
 async def test_selectors_apply_to_the_visible_rows_and_do_not_reveal_the_others() -> None:
