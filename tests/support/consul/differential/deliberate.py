@@ -62,6 +62,7 @@ DELIBERATE = (
         r"|^catalog deregister (Service|Check)ID: 200 -> denied.*service:write"
         r"|^(catalog deregister|session (renew|destroy))[^:]*: denied -> 200"
         r"|^(catalog|health|session|query execute)[^:]*: \.(body(\.Nodes?|\.Services|\.\*)?|header) (missing|extra)"
+        r"|^txn (Node|Check) get: \.body\.Results extra"
         r"|^dns \w+ \w+: (rcode [03] -> rcode [03]|\.body\S* (\w+ )?(missing|extra))",
         when.token_meets_node_spellings,
     ),
