@@ -81,7 +81,7 @@ class ServerLink:
     ) -> None:
         self.known = known
         self._cluster_id = known.cluster_id
-        """The ID of this agent's cluster, once a server has reported it."""
+        """The ID of this agent's cluster, once a server with a leader has reported it."""
         self._other_cluster: OtherCluster | None = None
         """Set if the last round of dialling reached a server of another cluster."""
         self.untrusted = asyncio.Event()
@@ -448,7 +448,7 @@ class ServerLink:
                     self._left_silent_server_at = asyncio.get_running_loop().time()
                 self.replace(connection, str(error))
                 return
-            if reply.servers and reply.cluster_id != self._cluster_id:
+            if reply.known_leader and reply.servers and reply.cluster_id != self._cluster_id:
                 self._set_cluster_id(reply.cluster_id)
             await self._learn_servers(reply)
             self.level = reply.level

@@ -14,9 +14,12 @@ from node.backend.state_reads.store_reads import StoreReads
 from node.errors import NodeError
 from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
+from raftstate.backoff import Backoff
 from raftstate.model.levels import LEVEL
 
 RETRY_S = 1.0
+STATE_POLL_S_MIN = 0.005
+STATE_POLL_S_MAX = 0.25
 
 
 class HandedOverStreams:
@@ -32,11 +35,15 @@ class HandedOverStreams:
 
     async def subscribe(self, name: str, params: Mapping[str, Any]) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. It never returns to a state that is older than what the leader has sent."""
+        backoff = Backoff(STATE_POLL_S_MIN, STATE_POLL_S_MAX)
         while True:
-            async with aclosing(cast(Any, self._reads.subscribe(name, params))) as events:
-                yield await anext(events)
-                while not self._lag.hands_over and (event := await self._lag.streams.run(anext(events))):
-                    yield event
+            if self._applied_index():
+                async with aclosing(cast(Any, self._reads.subscribe(name, params))) as events:
+                    yield await anext(events)
+                    while not self._lag.hands_over and (event := await self._lag.streams.run(anext(events))):
+                        yield event
+            else:  # a joining server would report an empty catalog
+                await asyncio.sleep(backoff.next_s())
             index = 0
             while self._lag.is_behind or self._applied_index() < index:
                 with suppress(NodeError):

@@ -1,6 +1,7 @@
 """A server accepts connections before it has loaded its state, and until it has almost stopped."""
 
 import asyncio
+import shutil
 from contextlib import aclosing
 from pathlib import Path
 
@@ -106,3 +107,36 @@ async def test_a_server_drops_the_links_that_another_cluster_opened_while_it_loa
         back = await made.start_server(old)
         await eventually(lambda: old not in links.connected or back.replica.leader)
         assert back.replica.leader is None
+
+
+@pytest.mark.slow
+async def test_the_views_of_a_server_without_state_wait_until_it_has_joined(tmp_path: Path) -> None:
+    """Its DNS and its cached reads would otherwise report that no service exists."""
+    async with cluster(tmp_path, servers=3) as made:
+        (await (await made.leader()).backend.apply(KVSet("stored", b"1"))).unwrap()
+        empty, *others = names = sorted(made.servers)
+        await asyncio.gather(*map(made.stop_server, names))
+        shutil.rmtree(made.config.node(empty).data_dir)
+        server = await made.start_server(empty)
+        event = asyncio.create_task(first(server.backend.subscribe("kv.list", {"prefix": ""})))
+        await asyncio.gather(*map(made.start_server, others))
+        assert len((await event).upserts) == 1
+
+
+@pytest.mark.slow
+async def test_an_agent_returns_from_a_leaderless_server_of_its_former_cluster(tmp_path: Path) -> None:
+    async with cluster(tmp_path, servers=3, clients=1) as made:
+        link = made.clients["client-1"].link
+        await eventually(lambda: link.known.cluster_id)
+        former_id = link.known.cluster_id
+        survivor, old, _ = names = sorted(made.servers)
+        await asyncio.gather(*map(made.stop_server, names))
+        peers = parse_peers(survivor, made.config)
+        await asyncio.to_thread(force_members, made.config, made.config.node(survivor), peers)
+        await made.start_server(survivor)
+        await eventually(lambda: link.known.cluster_id != former_id)
+        await made.stop_server(survivor)
+        await made.start_server(old)
+        await eventually(lambda: old in link.known.unconfirmed)
+        await made.start_server(survivor)
+        await eventually(lambda: link.server == survivor and link.known_leader)
