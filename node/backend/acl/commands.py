@@ -192,7 +192,7 @@ async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> l
 
 
 async def _set_entry_jwt(command: c.SetEntryJwt, stored: StoredRows) -> list[Permission]:
-    others = await _to_deny_other_spellings(command.service, stored) if _requires_jwt(command.jwt) else []
+    others = await _to_deny_other_spellings(command.service, stored) if command.jwt else []
     return [intention_permission(command.service, WRITE), *others]
 
 

@@ -132,10 +132,13 @@ async def test_clearing_a_jwt_requirement_denies_nothing() -> None:
     allow = Intention(source_name="db", destination_name="Web", action="allow", jwt=JwtRequirement())
     for command in (
         c.UpsertIntention(allow, resolve=False),
-        c.SetEntryJwt("Web", JwtRequirement()),
         c.SetConfigEntry("service-intentions", "Web", {"Sources": [{"Name": "db", "Action": "allow"}], "JWT": {}}),
     ):
         await assert_needs(backend, command, "intention:Web")
+
+
+async def test_an_empty_jwt_that_later_sources_would_inherit_needs_the_other_spellings() -> None:
+    await assert_needs(await stored_state(), c.SetEntryJwt("Web", JwtRequirement()), "intention:Web intention:web")
 
 
 async def test_selectors_apply_to_the_visible_rows_and_do_not_reveal_the_others() -> None:
