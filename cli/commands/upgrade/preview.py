@@ -14,6 +14,7 @@ from cli.commands.upgrade import (
     changes_0_8,
     changes_0_9,
     changes_0_10,
+    changes_0_11,
 )
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
@@ -28,6 +29,7 @@ RULES = {
     "0.8.0": changes_0_8.RULES,
     "0.9.0": changes_0_9.RULES,
     "0.10.0": changes_0_10.RULES,
+    "0.11.0": changes_0_11.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
@@ -35,6 +37,7 @@ NOTES = {
     "0.8.0": changes_0_8.NOTES,
     "0.9.0": changes_0_9.NOTES,
     "0.10.0": changes_0_10.NOTES,
+    "0.11.0": changes_0_11.NOTES,
 }
 
 

@@ -32,6 +32,7 @@ from tests.support.nodes.released import (
     V0_7,
     V0_8,
     V0_9,
+    V0_10,
     Release,
     command,
     released,
@@ -230,6 +231,7 @@ def filled(kind):
         (V0_7, "node.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_8, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_9, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_10, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )
