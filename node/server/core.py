@@ -17,6 +17,7 @@ from node.backend.protocol.access_settings import AccessDefaults, access_default
 from node.backend.protocol.wire import OPERATOR, ApplyRequest, TokenVersions, Versions
 from node.backend.state_reads.store_reads import StoreReads
 from node.config.settings import ClusterConfig, NodeConfig
+from node.lifecycle import Lifecycle
 from node.multicluster.federation.server import Federation
 from node.multicluster.replication.local import LocalDatacenter
 from node.multicluster.replication.service import Replication
@@ -43,7 +44,6 @@ from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.lock_delays import LockDelayTimers
 from node.server.hosts.agent_reports import TokenRequirement
 from node.server.hosts.host_admission import HostAdmission
-from node.server.lifecycle import Lifecycle
 from node.server.membership.elections import Elections
 from node.server.membership.leader_contact import EarlierWrites
 from node.server.membership.new_cluster import is_local_cluster
@@ -89,7 +89,7 @@ class ServerCore:
         self.node = node
         self.storage = storage
         self.options = options
-        self.lifecycle = Lifecycle()
+        self.lifecycle = Lifecycle("server")
         self.limits = ConfiguredLimits(config, node.name, is_server=True)
         self.ring = KeyRing(storage.cluster_key, lambda: key_state(self.store()).active)
         self.secrets = TokenSecrets(self.ring)

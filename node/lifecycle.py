@@ -1,4 +1,4 @@
-"""What the subjects of a server start, run and stop."""
+"""What the subjects of a server or an agent start, run and stop."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ Start = Callable[[], Awaitable[None] | None]
 
 
 class Lifecycle:
-    """Parts start in the order in which they were added, once Raft runs. The jobs start last, and stop first."""
+    """Parts start in the order in which they were added. The jobs start last, and stop first."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        self._name = name
         self._parts: list[tuple[Start | None, Step | None]] = []
         self._jobs: dict[Job, Work] = {}
         self._cleanups = AsyncExitStack()
 
     def add_part(self, *, start: Start | None = None, stop: Step | None = None) -> None:
-        """Add a part that stops before Raft does. ``stop`` also runs if ``start`` has failed."""
+        """Add a part. On a server, it runs only while Raft does. ``stop`` also runs if ``start`` has failed."""
         self._parts.append((start, stop))
 
     def add_job(self, job: Job, work: Work) -> None:
@@ -40,7 +41,7 @@ class Lifecycle:
             starting = start() if start is not None else None
             if starting is not None:
                 await starting
-        tasks = Tasks("server")
+        tasks = Tasks(self._name)
         started.push_async_callback(tasks.close)
         for job, work in self._jobs.items():
             tasks.start_job(job, work)
