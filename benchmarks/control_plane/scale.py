@@ -37,6 +37,7 @@ from node.agent.servers import server_link
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
+from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.config.settings import ClusterConfig
@@ -80,12 +81,32 @@ class Agent:
         issue_node_cert(config.tls_dir, self.node, "client", config.datacenter)
         context = client_context(TlsFiles(config.tls_dir), self.node, ALPN_RPC)
         servers = KnownServers({server.name: server.rpc_endpoint for server in config.servers()})
-        self.link = Link(servers, context, config.datacenter, config.liveness)
-        self.backend = RpcBackend(self.link, node=self.node, faults=FaultFilter(enabled=False))
+        self.link = Link(servers, context, config.datacenter, config.liveness, self)
+        self.backend = RpcBackend(
+            self.link, node=self.node, faults=FaultFilter(enabled=False), denial_note=str, on_exhausted=print
+        )
         self.seen = 0
         self.on_seen: Callable[[], None] = lambda: None
         self.rows: dict[str, int] = {}
         self.tasks: list[asyncio.Task[None]] = []
+
+    def sends_tokens(self) -> bool:
+        return True
+
+    def trust(self) -> str:
+        return ""
+
+    def lockout(self) -> str:
+        return ""
+
+    def on_reply(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:
+        pass
+
+    def on_heartbeat(self, connection: ClientConnection, reply: HeartbeatReply) -> None:
+        self.backend.on_heartbeat(connection, reply)
+
+    def on_cut_off(self, is_cut_off: bool) -> None:
+        self.backend.on_cut_off(is_cut_off)
 
     def follow(self) -> None:
         loop = asyncio.get_running_loop()

@@ -19,7 +19,6 @@ from unittest.mock import Mock
 
 from benchmarks.support import results
 from node.agent.agent import LocalAgent
-from node.agent.proxy_config.builder import ProxyState
 from node.agent.proxy_config.feed import SidecarFeed
 from node.backend.interface import ViewEvent
 from proxy.control.stream import UpdateStream
@@ -30,6 +29,7 @@ from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServicePr
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.api.http_api import SigningBackend, TestCa, options
+from tests.support.nodes.bare_parts import proxy_state
 
 FOLLOWED = "health.connect"
 
@@ -95,10 +95,10 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
     proxy = ServiceProxy("web", "web-1", "127.0.0.1", 80, upstreams=(Upstream("wide", local_bind_port=0),))
     me = ServiceInstance("n1", "web-1-proxy", "web-proxy", kind="connect-proxy", port=20000, proxy=proxy)
     with tempfile.TemporaryDirectory() as folder:
-        agent = LocalAgent(backend, options(Path(folder)))
+        agent = LocalAgent(backend, options(Path(folder)), None, None)
         await agent.leaves.start()
         views = agent.cache.views_for(me.id, me.service, "")
-        state = ProxyState(me, Capabilities(changes=not whole, routes=True))
+        state = proxy_state(me, Capabilities(changes=not whole, routes=True))
         feed = SidecarFeed(state, agent.options, views, agent.leaves, agent.key_sets)
         updates = feed.updates()
         seen = backend.reads.subscribe(FOLLOWED, {"service": "wide"})

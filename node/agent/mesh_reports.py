@@ -20,13 +20,13 @@ import msgspec
 from node.agent.app_probes import probe_apps
 from node.agent.connectivity_probes import run_probes
 from node.agent.local import LocalState, worst
+from node.agent.membership import Membership
 from node.agent.packet_loss import PacketLoss
 from node.agent.process_monitor import ProcessMonitor
 from node.agent.proxy_config.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend.interface import Backend
-from node.backend.protocol.access_settings import AccessDefaults
 from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import (
@@ -67,13 +67,22 @@ class MeshReports:
     """Sends one agent's reports."""
 
     def __init__(
-        self, backend: Backend, local: LocalState, leaves: LeafManager, traffic: TrafficReports, probes: SidecarProbes
+        self,
+        backend: Backend,
+        local: LocalState,
+        leaves: LeafManager,
+        traffic: TrafficReports,
+        probes: SidecarProbes,
+        token_users: Callable[[], Iterable[TokenUser]],
+        membership: Membership | None,
     ) -> None:
         self._backend = backend
         self._local = local
         self._leaves = leaves
         self._traffic = traffic
         self._probes = probes
+        self._token_users = token_users
+        self._membership = membership
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self._calls_queued = asyncio.Event()
         self._tasks = Tasks("probes")
@@ -82,17 +91,22 @@ class MeshReports:
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         self.unapplied_settings: tuple[str, ...] = ()
-        self.access_defaults: AccessDefaults | None = None
+        self.access_defaults = membership.access_defaults if membership is not None else None
         self.denied_lookups = FailingTargets()
         """What ACLs hide from this agent's DNS servers."""
-        self.token_users: Callable[[], Iterable[TokenUser]] = tuple
-        self.processes = ProcessMonitor(self._report_now)
+        self.processes = ProcessMonitor(self.report_now)
         self.packet_loss = PacketLoss()
         self.probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None = None
         self.probe_failed_servers: Callable[[Mapping[str, str]], Awaitable[Sequence[ProbedServer]]] | None = None
-        self.renewal: Callable[[], Renewal] = Renewal
-        traffic.on_calls = self._queue_calls
-        traffic.on_failure = self._report_now
+        if membership is not None:
+            self.probe_servers = membership.probes.results
+            self.probe_failed_servers = membership.probes.results_for
+
+    def renewal(self) -> Renewal:
+        """Return how the last renewal of the node's certificate has ended."""
+        if self._membership is None:
+            return Renewal()
+        return Renewal(self._membership.renewal.failure, self._membership.renewal.is_refused)
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -123,7 +137,7 @@ class MeshReports:
         """Return what this agent knows to be wrong with itself."""
         return self.processes.own_conditions()
 
-    def _report_now(self) -> None:
+    def report_now(self) -> None:
         """Send an extra report if a user is watching, unless an earlier extra report still awaits its response."""
 
         async def report() -> None:
@@ -157,7 +171,8 @@ class MeshReports:
         """Cancel the probes in flight."""
         await self._tasks.close()
 
-    def _queue_calls(self, calls: Sequence[TappedCall]) -> None:
+    def queue_calls(self, calls: Sequence[TappedCall]) -> None:
+        """Queue the calls that taps have captured, for `forward_calls`."""
         self._calls.extend(calls)
         self._calls_queued.set()
 
@@ -185,7 +200,7 @@ class MeshReports:
             self._since,
             egress,
             self.access_defaults,
-            token_users=tuple(self.token_users()),
+            token_users=tuple(self._token_users()),
             sequence=next(self._sequence),
             denied_lookups=self.denied_lookups.report(time.time()),
             unapplied_settings=self.unapplied_settings,

@@ -40,14 +40,20 @@ class Certificate(Protocol):
 class NodeRenamer:
     """Renames this node in the catalog if its name there differs from the configured one."""
 
-    def __init__(self, backend: Backend, node: str, node_id: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        node: str,
+        node_id: Callable[[], str],
+        certificate: Certificate | None,
+        token: Callable[[], str],
+    ) -> None:
+        """``token`` returns the ACL token secret to use if the certificate does not authorize the rename."""
         self._backend = backend
         self._node = node
         self._node_id = node_id
-        self.certificate: Certificate | None = None
-        """None on a server, whose certificate contains its Raft ID and does not change."""
-        self.token: Callable[[], str] = lambda: ""
-        """Returns the ACL token secret to use if the certificate does not authorize the rename."""
+        self._certificate = certificate
+        self._token = token
         self.done = False
         self.old_name = ""
         """The old name, while the catalog still uses it."""
@@ -58,7 +64,7 @@ class NodeRenamer:
     @property
     def is_due(self) -> bool:
         """Whether the certificate shows that a rename is needed."""
-        return not self.done and self.certificate is not None and self.certificate.has_old_name
+        return not self.done and self._certificate is not None and self._certificate.has_old_name
 
     def start(self, on_change: Callable[[], None]) -> None:
         """Start the rename unless it is already running.
@@ -93,7 +99,7 @@ class NodeRenamer:
         on_change()
 
     async def _rename(self, on_change: Callable[[], None]) -> None:
-        certificate = self.certificate if self.certificate is not None and self.certificate.has_old_name else None
+        certificate = self._certificate if self._certificate is not None and self._certificate.has_old_name else None
         id = self._node_id()
         old_name = (await self._backend.query("catalog.node_name", {"id": id})).value or ""
         if old_name == self._node:
@@ -104,7 +110,7 @@ class NodeRenamer:
         if certificate is not None:
             await certificate.prepare()
         if old_name:
-            with using_token(self.token()):
+            with using_token(self._token()):
                 (await self._backend.apply(RenameNode(old_name, self._node, id))).unwrap()
             log.warning("node %s: renamed in the cluster; its previous name was %s", self._node, old_name)
         if certificate is not None:

@@ -50,11 +50,12 @@ class ScratchApi:
         backend = ScratchBackend(cluster)
         self.backend = backend
         self._started.push_async_callback(backend.aclose)
-        # The agent is never started, so it runs no checks and has no files.
-        agent = LocalAgent(backend, AgentOptions(NODE, "127.0.0.1", Path(os.devnull), cluster.datacenter))
-        self._started.push_async_callback(agent.views.close)
         access = AccessControl(backend.tokens, AgentTokens()) if backend.tokens is not None else None
-        self._runner = create_runner(create_app(backend, agent, access=access))
+        # The agent is never started, so it runs no checks and has no files.
+        options = AgentOptions(NODE, "127.0.0.1", Path(os.devnull), cluster.datacenter)
+        agent = LocalAgent(backend, options, access, membership=None)
+        self._started.push_async_callback(agent.views.close)
+        self._runner = create_runner(create_app(agent))
         await self._runner.setup()
         self._started.push_async_callback(self._runner.cleanup)
 

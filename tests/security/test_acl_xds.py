@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token, without_acls
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.input.consul_json import loads
 from raftstate.model.proxy.sidecar_headers import ENVOY
@@ -93,7 +93,9 @@ async def test_a_sidecar_keeps_its_token_when_its_app_is_registered_again(tmp_pa
         app_token = await token_with(node.backend, 'service "web" { policy = "write" }')
         assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=web))[0] == 200
         with using_token(ROOT):
-            async with node.agent.streams.open(loads(json.dumps(sidecar).encode(), ServiceDefinition), ENVOY):
+            async with node.agent.streams.open(
+                loads(json.dumps(sidecar).encode(), ServiceDefinition), ENVOY, authorizer=without_acls
+            ):
                 pass
         tagged = web | {"Tags": ["v2"]}
         assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=tagged))[0] == 200

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node.agent.servers.node import ClientNode
 from node.backend.rpc.join import Joined, join
 from node.config.file import load_config
 from node.errors import PkiError, Refused, Unreachable
@@ -23,6 +22,7 @@ from node.security.tls.join_tokens import parse_token
 from node.server.node import ServerNode, open_server
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import Cluster, cluster
+from tests.support.nodes.in_process import client_node
 from tests.support.ports import free_ports
 from tests.support.promises import eventually
 from tests.support.trust.joining import QUICK
@@ -47,7 +47,7 @@ async def test_a_host_joins_with_nothing_but_a_token(tmp_path: Path) -> None:
         files = TlsFiles(config.tls_dir)
         assert stat.S_IMODE(files.key("web-host").stat().st_mode) == 0o600
         assert not files.cluster_key.exists(), "a client agent has no use for it"
-        client = ClientNode(config, config.node("web-host"))
+        client = client_node(config, config.node("web-host"))
         await client.start()
         try:
             assert (await client.backend.apply(KVSet("a", b"1"))).unwrap() is True

@@ -14,9 +14,9 @@ import msgspec
 import pytest
 
 from node.errors import Refused
-from node.processes.startup.host_services import HostServices
 from node.security.tls import certificates as pki
 from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock
+from tests.support.nodes.bare_parts import host_services, membership_of
 from tests.support.nodes.cluster import cluster
 from tests.support.ports import free_ports
 from tests.support.promises import eventually
@@ -30,14 +30,7 @@ async def test_an_approaching_expiry_is_reported_everywhere_and_leaves_services_
     async with cluster(tmp_path, servers=1, clients=1) as made:
         client = made.clients["client-1"]
         node = msgspec.structs.replace(client.node, http_port=port)
-        services = HostServices(
-            made.config,
-            node,
-            client.backend,
-            on_stop=lambda why: None,
-            on_reload=AsyncMock(),
-            node_warnings=client.node_warnings,
-        )
+        services = host_services(made.config, node, client.backend, membership_of(client, made.config))
         await services.start()
         try:
             async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http:

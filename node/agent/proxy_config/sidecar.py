@@ -17,7 +17,6 @@ from node.agent.proxy_config.preloading import PreloadingFeed
 from node.agent.proxy_config.transparent import TransparentFeed
 from node.backend.selection.proxy_mode import with_mode
 from node.backend.state_reads.live_views import View
-from raftstate.acl import Authorizer
 from raftstate.entries.extensions import external_authz_of
 from raftstate.entries.permissive import is_permissive
 from raftstate.model.proxy.caller_address import CallerAddress
@@ -47,7 +46,7 @@ class SidecarBuilder(ConfigBuilder):
             self.transparent.want(self._views.on_demand)
 
     def _new_transparent_feed(self) -> TransparentFeed:
-        arguments = self._options, self._view_set, self._new_feed, self._on_change, self._authorizer
+        arguments = self._options, self._view_set, self._new_feed, self._on_change, self.proxy.authorizer
         if self.proxy.capabilities.is_envoy:
             return IntendedUpstreamsFeed(*arguments)
         return PreloadingFeed(*arguments) if self.proxy.capabilities.preloading else TransparentFeed(*arguments)
@@ -58,9 +57,6 @@ class SidecarBuilder(ConfigBuilder):
         app = self.proxy.app()
         if isinstance(self.transparent, PreloadingFeed) and app is not None and POD_UID_META in app.meta:
             self.transparent.namespace = app.meta.get(NAMESPACE_META, "")
-
-    def _authorizer(self) -> Authorizer:
-        return self.proxy.authorizer()  # set only once the stream is open
 
     def _build_kind(self, partial: bool) -> KindPart:
         proxy = self.proxy

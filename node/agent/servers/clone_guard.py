@@ -50,8 +50,8 @@ class CloneGuard:
         data_dir: Path,
         node_id: str,
         node_ttl_s: float,
-        on_moved: Callable[[], None] = lambda: None,
-        on_copy: Callable[[ClonedHost], None] = lambda error: None,
+        on_moved: Callable[[], None],
+        on_copy: Callable[[ClonedHost], None],
     ) -> None:
         """Raises ClonedHost."""
         reject_known_copy(data_dir)
@@ -60,9 +60,9 @@ class CloneGuard:
         self._node_ttl_s = node_ttl_s
         file = data_dir / SOURCE_FILE
         self._source = file.read_text() if file.exists() else ""
-        self.on_moved = on_moved
+        self._on_moved = on_moved
         """Called when this host turns out to be the original, at a new address."""
-        self.on_copy = on_copy
+        self._on_copy = on_copy
 
     async def check(self, connection: ClientConnection) -> None:
         """Return if this agent may use its identity. Raises ClonedHost, or another NodeError if that is unknown."""
@@ -73,10 +73,10 @@ class CloneGuard:
             if original := await self._running_original(connection):
                 await self._save(COPY_FILE, original)
                 error = _copy_error(self._data_dir / COPY_FILE, original)
-                self.on_copy(error)
+                self._on_copy(error)
                 raise error
             log.info("this host has moved from %s to %s", self._source, source)
-            self.on_moved()
+            self._on_moved()
         self._source = source
         await self._save(SOURCE_FILE, source)
 

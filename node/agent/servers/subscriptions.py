@@ -27,9 +27,9 @@ RECOVERED_AFTER_S = 1.0
 class Subscriptions:
     """The flow control for all subscriptions of one agent."""
 
-    def __init__(self) -> None:
-        self.on_exhausted: Callable[[str], None] = lambda problem: None
-        """Called when the server starts rejecting subscriptions, and with an empty string once it has recovered."""
+    def __init__(self, on_exhausted: Callable[[str], None]) -> None:
+        """``on_exhausted`` gets the problem when the server starts rejecting them, and "" once it has recovered."""
+        self._on_exhausted = on_exhausted
         self._connection: ClientConnection | None = None
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._tasks = Tasks("subscriptions")
@@ -73,7 +73,7 @@ class Subscriptions:
                 self._is_exhausted = True
                 problem = f"the server rejects subscriptions, so some proxies get no upstream updates: {error}"
                 log.warning("rpc: %s", problem)
-                self.on_exhausted(problem)
+                self._on_exhausted(problem)
             delay_s = max(RETRY_S_MIN, len(self._rejected) / RETRIES_PER_S)
             await asyncio.wait([room], timeout=delay_s * random.uniform(1.0, 2.0))
         finally:
@@ -92,10 +92,10 @@ class Subscriptions:
 
     async def close(self) -> None:
         """Stop pacing and reporting."""
-        self.on_exhausted = lambda problem: None
+        self._on_exhausted = lambda problem: None
         await self._tasks.close()
 
     def _recover(self) -> None:
         self._is_exhausted = False
         log.info("rpc: the server accepts all subscriptions again")
-        self.on_exhausted("")
+        self._on_exhausted("")

@@ -22,7 +22,7 @@ from node.agent.streams.open_calls import CallCounter
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
-from node.agent.streams.traffic import TrafficReports
+from node.agent.streams.traffic import TrafficListener, TrafficReports
 from node.config.agent_options import AgentOptions
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.errors import NodeError
@@ -34,7 +34,7 @@ from raftstate.model.proxy.local_sidecars import SHARED_NOTE
 from raftstate.model.proxy.sidecar import LogLine, SidecarAck
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, split_flags
 from raftstate.model.proxy.sidecar_headers import Capabilities
-from raftstate.model.proxy.transparent import NAMESPACE_NOTE, DnsMessage
+from raftstate.model.proxy.transparent import NAMESPACE_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.rows.catalog import ENVOY_NOTE, ServiceInstance
 
@@ -52,19 +52,20 @@ class StreamInUse(NodeError):
 class SidecarStreams:
     """All configuration streams of this node.
 
-    ``new_feed`` returns the updates for a sidecar's registration, its capabilities, and whether its app has its own
-    network namespace. ``register`` saves the registration. ``end_drain`` ends the maintenance mode that a draining
-    Envoy left on a sidecar, if any. ``new_app_start`` returns what waits for the sidecars' apps.
+    ``new_feed`` returns the updates for a sidecar's registration, its capabilities, its permissions, and whether its
+    app has its own network namespace. ``register`` saves the registration. ``end_drain`` ends the maintenance mode
+    that a draining Envoy left on a sidecar, if any. ``new_app_start`` returns what waits for the sidecars' apps.
     """
 
     def __init__(
         self,
         options: AgentOptions,
         local: LocalState,
-        new_feed: Callable[[ServiceDefinition, Capabilities, bool], SidecarFeed],
+        new_feed: Callable[[ServiceDefinition, Capabilities, Callable[[], Authorizer], bool], SidecarFeed],
         register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
         end_drain: Callable[[str], Coroutine[None, None, None]],
         new_app_start: Callable[[SidecarProbes], AppStart],
+        traffic_listener: TrafficListener,
     ) -> None:
         self._local = local
         self._new_feed = new_feed
@@ -72,8 +73,6 @@ class SidecarStreams:
         self._end_drain = end_drain
         self._shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
-        self.answer_dns: Callable[[Authorizer, DnsMessage, bool], Awaitable[DnsMessage]] | None = None
-        """Answers the DNS queries of sidecars with their own permissions; None if the agent serves no DNS."""
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
         self._leaving: dict[str, ConnectedSidecar] = {}
@@ -81,7 +80,7 @@ class SidecarStreams:
         self._tasks = Tasks("sidecar streams")
         self.definitions = SidecarDefinitions(local, self._connected)
         self.health = StreamHealth(options, local, self._connected)
-        self.traffic = TrafficReports(self._connected)
+        self.traffic = TrafficReports(self._connected, traffic_listener)
         self.probes = SidecarProbes(self._connected)
         self._app_start = new_app_start(self.probes)
         self.exposed_checks = ExposedChecks(local, options.address, self._connected, self.probes, self.health)
@@ -99,6 +98,7 @@ class SidecarStreams:
         capabilities: Capabilities,
         pid: str = "",
         *,
+        authorizer: Callable[[], Authorizer],
         replaces: str = "",
         resumes: bool = False,
         namespace: str = "",
@@ -117,7 +117,8 @@ class SidecarStreams:
         that give the app its own network namespace. ``shared``: the process is a shared proxy.
         ``is_local``: it is known to run in the agent's network namespace. ``wraps_app``: the app is its command.
         ``is_starting``: the process has no configuration yet. ``is_local_envoy``: it is an Envoy in the agent's
-        network namespace, so that the agent can probe its app.
+        network namespace, so that the agent can probe its app. ``authorizer`` returns the current permissions of the
+        sidecar's ACL token.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -146,7 +147,7 @@ class SidecarStreams:
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = ConnectedSidecar(
             sidecar_id,
-            self._new_feed(definition, capabilities, bool(namespace)),
+            self._new_feed(definition, capabilities, authorizer, bool(namespace)),
             owner,
             definition.proxy.destination_service_id,
             definition.proxy.destination_service_name,
@@ -185,7 +186,9 @@ class SidecarStreams:
                     self._tasks.spawn(self._end_drain(sidecar_id))
 
     @asynccontextmanager
-    async def open_draining(self, sidecar_id: str, capabilities: Capabilities) -> AsyncIterator[SidecarFeed]:
+    async def open_draining(
+        self, sidecar_id: str, capabilities: Capabilities, *, authorizer: Callable[[], Authorizer]
+    ) -> AsyncIterator[SidecarFeed]:
         """Stream the configuration to a replaced process that is still draining, so that revocations reach it.
 
         Raises UnknownTarget.
@@ -193,7 +196,7 @@ class SidecarStreams:
         registered = self._local.services.get(sidecar_id)
         if registered is None or registered.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
-        feed = self._new_feed(registered.definition, capabilities, registered.origin.namespaced)
+        feed = self._new_feed(registered.definition, capabilities, authorizer, registered.origin.namespaced)
         feed.is_replaced = True
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)

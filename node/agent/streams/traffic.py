@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,21 +32,27 @@ REPORT_INTERVAL_S = 15.0
 """How often sidecars report their traffic while nobody is watching."""
 
 
+class TrafficListener(NamedTuple):
+    """What must learn of traffic before the next report is due."""
+
+    on_calls: Callable[[Sequence[TappedCall]], None]
+    """Receives the calls that taps capture."""
+    on_failure: Callable[[], None]
+    """Called when calls begin to fail or to be denied."""
+
+
 class TrafficReports:
     """Collects the reports of this node's sidecars."""
 
-    def __init__(self, connected: ConnectedSidecars) -> None:
+    def __init__(self, connected: ConnectedSidecars, listener: TrafficListener) -> None:
         self._connected = connected
+        self._listener = listener
         self.ledger = Ledger()
         """The calls that the sidecars have reported."""
         self._egress = EgressLedger()
         self.subset_totals = SubsetTotals()
-        self.on_calls: Callable[[Sequence[TappedCall]], None] = lambda calls: None
-        """Receives the calls that taps capture."""
-        self.on_failure: Callable[[], None] = lambda: None
-        """Called when calls begin to fail or to be denied."""
         self.pod_at: Callable[[str], str] = lambda address: ""
-        """Returns the name of the Kubernetes pod at an address, if it is known."""
+        """Returns the name of the pod at an address. On Kubernetes, the agent sets it once it watches the pods."""
         self._watch = Watch(REPORT_INTERVAL_S)
         self._complete: set[str] = set()
         """Sidecars whose reports cover all their calls."""
@@ -80,7 +87,7 @@ class TrafficReports:
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Record the report that an acknowledgement carries."""
         if ack.calls:
-            self.on_calls(ack.calls)
+            self._listener.on_calls(ack.calls)
         sidecar.mirrored = ack.mirrored
         sidecar.external = ack.external
         if ack.traffic is None:
@@ -101,7 +108,7 @@ class TrafficReports:
         self._egress.record(sidecar.id, sidecar.service, ack.traffic.since, ack.traffic.egress)
         uptime_s = time.time() - ack.traffic.since
         if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at, uptime_s):
-            self.on_failure()
+            self._listener.on_failure()
         if ack.traffic.counts_admitted:
             self._complete.add(sidecar.id)
         else:

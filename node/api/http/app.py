@@ -11,25 +11,14 @@ from node.api.http.server.endpoint import Endpoint
 from node.api.http.server.front.guards import FrontOptions
 from node.api.http.server.front.runner import FrontRunner
 from node.api.http.server.pipeline import Pipeline
-from node.backend.acl.tokens import AccessControl
-from node.backend.interface import Backend
 
 _PIPELINE = web.AppKey("lictor.pipeline", Pipeline)
 
 
-def create_app(
-    backend: Backend,
-    agent: LocalAgent,
-    options: HttpOptions | None = None,
-    *,
-    access: AccessControl | None = None,
-) -> web.Application:
-    """Return the API of a node. The agent must run from before the first request until after the last.
-
-    ``access``: set to enforce access control.
-    """
+def create_app(agent: LocalAgent, options: HttpOptions | None = None) -> web.Application:
+    """Return the API of a node. The agent must run from before the first request until after the last."""
     options = options or HttpOptions()
-    ctx = Context(backend, agent, options, access=access)
+    ctx = Context(agent.backend, agent, options, access=agent.access)
     pipeline = Pipeline(ctx)
 
     @web.middleware

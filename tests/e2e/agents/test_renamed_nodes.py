@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from node.agent.agent import LocalAgent
-from node.agent.renaming import Certificate
 from node.agent.servers.node import ClientNode
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.file import parse_config
@@ -23,6 +22,7 @@ from node.server.node import ServerNode
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
 from tests.support.api.http_api import options
+from tests.support.nodes.bare_parts import membership_of
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.promises import eventually
 
@@ -38,10 +38,9 @@ def renamed(config: ClusterConfig, old: str, new: str) -> ClusterConfig:
 async def agent_of(node: ServerNode | ClientNode) -> AsyncIterator[LocalAgent]:
     """Run a node's agent on its own data directory."""
     own = node.node
-    certificate: Certificate | None = node.certificate if isinstance(node, ClientNode) else None
+    config = node.config if isinstance(node, ClientNode) else node.core.config
     settings = options(own.data_dir, own.name, is_server=own.is_server, rpc_port=own.rpc_port)
-    agent = LocalAgent(node.backend, settings)
-    agent.renamer.certificate = certificate
+    agent = LocalAgent(node.backend, settings, None, membership_of(node, config))
     await agent.start()
     try:
         yield agent

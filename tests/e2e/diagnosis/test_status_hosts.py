@@ -60,7 +60,7 @@ async def test_lost_dns_forwarding(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     file = tmp_path / "dnsmasq.conf"
     file.write_text(for_dnsmasq(Forwarding("127.0.0.1", port, ("lictor",)), file)[file])
     monkeypatch.setattr("node.host.dns_forwarding.DNSMASQ_FILE", file)
-    monkeypatch.setattr("node.processes.startup.host_services.FORWARDING_INTERVAL_S", 0.05)
+    monkeypatch.setattr("node.agent.host_warnings.FORWARDING_INTERVAL_S", 0.05)
     monkeypatch.setattr(socket, "gethostbyname", not_forwarded)
     async with federation(tmp_path, datacenters=0) as fed:
         datacenter = fed.add("dc1", clients=1)

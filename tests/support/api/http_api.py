@@ -179,9 +179,9 @@ async def serving(
     if backend is None:
         backend = SigningBackend(TestCa())
         await backend.use_root()
-    agent = LocalAgent(backend, options(directory, **changes))
+    agent = LocalAgent(backend, options(directory, **changes), access, membership=None)
     await agent.start()
-    runner = create_runner(create_app(backend, agent, http_options, access=access), front_options)
+    runner = create_runner(create_app(agent, http_options), front_options)
     await runner.setup()
     from aiohttp import web
 

@@ -8,13 +8,12 @@ from typing import Any
 
 import msgspec
 
-from node.agent.servers.backend import RpcBackend
 from node.backend.interface import ReadMode
 from node.backend.protocol.wire import QueryReply, QueryRequest, decode, encode
-from node.backend.rpc.simulated_partitions import FaultFilter
 from node.errors import Refused, Unreachable
 from node.tasks import wait_for_event
 from raftstate.model.wire import to_msgpack
+from tests.support.nodes.bare_parts import rpc_backend
 
 
 class Link:
@@ -25,7 +24,7 @@ class Link:
     leader = SimpleNamespace(connection_for_call=lambda: None)
 
     def __init__(self) -> None:
-        self.backend = RpcBackend(self, node="client-1", faults=FaultFilter(enabled=False))
+        self.backend = rpc_backend(self)
         self.server = "server-1"
         self.index = 1
         self.value = "old"

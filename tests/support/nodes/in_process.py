@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
-from node.agent.servers.node import ClientNode
-from node.config.settings import ClusterConfig
+from node.agent.servers.node import ClientEvents, ClientNode
+from node.config.settings import ClusterConfig, NodeConfig
 from node.processes.startup.process import NodeProcess
 from node.server.node import ServerNode, open_server
 from tests.support.promises import eventually
@@ -28,10 +28,16 @@ async def running_node(config: ClusterConfig, name: str) -> AsyncIterator[NodePr
         await node.stop()
 
 
+def client_node(config: ClusterConfig, node: NodeConfig) -> ClientNode:
+    """Return a client without tokens, whose events go nowhere. It is not started yet."""
+    events = ClientEvents(*(lambda *arguments: None for _ in ClientEvents.__struct_fields__))
+    return ClientNode(config, node, None, events)
+
+
 async def start_member(config: ClusterConfig, name: str) -> ServerNode | ClientNode:
     """Start only a node's backend. Without an agent, it registers nothing and serves no HTTP."""
     node = config.node(name)
-    member = await open_server(config, node) if node.is_server else ClientNode(config, node)
+    member = await open_server(config, node) if node.is_server else client_node(config, node)
     await member.start()
     return member
 

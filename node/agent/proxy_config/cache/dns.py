@@ -74,16 +74,17 @@ class CachedView(msgspec.Struct):
 class DnsCache:
     """The cache of all DNS listeners of an agent."""
 
-    def __init__(self, options: AgentOptions, backend: Backend, views: Views, directory: Path) -> None:
+    def __init__(
+        self, options: AgentOptions, backend: Backend, views: Views, directory: Path, access: AccessControl | None
+    ) -> None:
         self._options = options
         self._backend = backend
         self._views = views
+        self._access = access
         self._files = CacheFiles(directory)
         self._cached: dict[str, CachedView] = {}
         self._state = StateFile()
         self._restored_principal: Principal | None = None
-        self.access: AccessControl | None = None
-        """Set if ACLs are enabled, so that the saved permissions follow the token between lookups."""
         self._use_files_at = 0.0
         self._has_views = asyncio.Event()
         self._tasks = Tasks("DNS cache")
@@ -206,6 +207,6 @@ class DnsCache:
                 cached.unused_s += REFRESH_INTERVAL_S
             self.evict(RETENTION_S)
             self._record_contact()
-            if self.access is not None:
+            if self._access is not None:
                 with suppress(Refused):  # the agent reports its invalid tokens elsewhere
-                    await self.principal(self.access)
+                    await self.principal(self._access)

@@ -39,20 +39,22 @@ class TokenFile(msgspec.Struct, frozen=True):
 class SidecarTokens:
     """Watches the tokens. ``on_rejected`` is called with a sidecar's id and a sentence that names its token."""
 
-    def __init__(self, files: CacheFiles, on_rejected: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, files: CacheFiles, access: AccessControl | None, on_rejected: Callable[[str, str], None]
+    ) -> None:
         self._files = files
+        self._access = access
         self._on_rejected = on_rejected
         self._tokens: dict[str, TokenFile] = {}
         self._errors: dict[str, str] = {}
         """By sidecar: why its token was rejected."""
         self._watch_tasks: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks("sidecar tokens")
-        self._access: AccessControl | None = None
-        """Set once a token is watched."""
 
-    async def start(self, access: AccessControl, cached: Container[str]) -> None:
+    async def start(self, cached: Container[str]) -> None:
         """Read the files, and watch the tokens of the sidecars that are ``cached``."""
-        access.tokens.saved_grants = self._saved_grants
+        if (access := self._access) is None:
+            return
         for token in await asyncio.to_thread(self._files.load, FOLDER, TokenFile):
             if token.sidecar_id in cached:
                 self._start_watch(access, token)
@@ -73,7 +75,7 @@ class SidecarTokens:
     ) -> None:
         """Watch the token of a stream that has opened, replacing the sidecar's previous one."""
         hashed = access.hash_for(secret)
-        grants = self._saved_grants(hashed)
+        grants = self.saved_grants(hashed)
         self._start_watch(
             access, TokenFile(sidecar_id, hashed, principal.accessor_id, permissions, not secret, grants)
         )
@@ -109,7 +111,8 @@ class SidecarTokens:
         token = self._tokens.get(sidecar_id)
         return self._errors.get(sidecar_id, "") if token is not None and token.secret_hash == hashed else ""
 
-    def _saved_grants(self, hashed: str) -> Grants | None:
+    def saved_grants(self, hashed: str) -> Grants | None:
+        """Return the permissions that were saved for a token, to authorize it while no server responds."""
         return next(
             (token.grants for token in self._tokens.values() if token.secret_hash == hashed and token.grants), None
         )
@@ -117,7 +120,6 @@ class SidecarTokens:
     def _start_watch(self, access: AccessControl, token: TokenFile) -> None:
         if (task := self._watch_tasks.get(token.sidecar_id)) is not None:
             task.cancel()
-        self._access = access
         self._tokens[token.sidecar_id] = token
         self._errors.pop(token.sidecar_id, None)
         self._watch_tasks[token.sidecar_id] = self._tasks.start_job(
@@ -140,7 +142,7 @@ class SidecarTokens:
         hashed = access.hash_for("")
         if not token.is_default or token.secret_hash == hashed:
             return False
-        self._update(sidecar_id, secret_hash=hashed, accessor_id="", grants=self._saved_grants(hashed))
+        self._update(sidecar_id, secret_hash=hashed, accessor_id="", grants=self.saved_grants(hashed))
         return True
 
     async def _watch(self, access: AccessControl, sidecar_id: str) -> None:

@@ -166,7 +166,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "SerfAdvertiseAddrLAN": f"tcp://{host_port(member.addr, member.port)}",
             "SerfPortLAN": options.join_port,
             "OpenFilesMax": resource.getrlimit(resource.RLIMIT_NOFILE)[1],
-            "CertificateError": str(ctx.agent.certificate_error() or ""),
+            "CertificateError": ctx.agent.certificate_error(),
         },
         "Coord": Coordinate(),
         "Member": member,

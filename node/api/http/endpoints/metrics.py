@@ -142,8 +142,8 @@ def _agent_gauges(ctx: Context) -> Iterator[Sample]:
     yield Sample("lictor.agent.views", len(agent.views))
     yield Sample("lictor.agent.sidecar_streams", len(agent.streams))
     yield Sample("lictor.agent.audited_sidecars", agent.streams.traffic.audit_mode_count)
-    if agent.certificate_expires_at is not None:
-        remaining_s = agent.certificate_expires_at() - time.time()
+    if agent.membership is not None:
+        remaining_s = agent.membership.warnings.certificate_expires_at() - time.time()
         yield Sample("lictor.tls.certificate_expires_seconds", remaining_s)
         yield Sample("consul.agent.tls.cert.expiry", remaining_s)
     statuses = Counter(check.row.status for check in agent.local.checks.values())

@@ -14,10 +14,10 @@ import pytest
 from cli.commands.check import host
 from cli.commands.check.cluster import warnings
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
+from node.agent import host_warnings
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.host.x509 import LONG_SKEW
-from node.processes.startup import host_services
 from node.security.tls import certificates as pki
 from node.security.tls.node_warnings import HostClock
 from raftstate.model.rows.catalog import NODE_WARNING
@@ -114,11 +114,11 @@ def test_a_clock_that_is_hours_behind_fails_the_check_although_the_certificate_i
 
 
 def test_a_node_warns_of_a_disk_that_is_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert host_services.disk_warning("a", tmp_path / "gone") == ""
-    monkeypatch.setattr(host_services, "FREE_BYTES_MIN", 0)
-    assert host_services.disk_warning("a", tmp_path) == ""
-    monkeypatch.setattr(host_services, "FREE_BYTES_MIN", 1 << 62)
-    assert "the disk of a has " in host_services.disk_warning("a", tmp_path)
+    assert host_warnings.disk_warning("a", tmp_path / "gone") == ""
+    monkeypatch.setattr(host_warnings, "FREE_BYTES_MIN", 0)
+    assert host_warnings.disk_warning("a", tmp_path) == ""
+    monkeypatch.setattr(host_warnings, "FREE_BYTES_MIN", 1 << 62)
+    assert "the disk of a has " in host_warnings.disk_warning("a", tmp_path)
 
 
 def test_the_https_certificate(tmp_path: Path) -> None:

@@ -11,8 +11,6 @@ import pytest
 from cli.api.client import Api
 from cli.commands.snapshot.tokens import warn_of_lost_tokens
 from cli.main import main
-from node.agent.agent import token_users
-from node.api.http.requests.context import CONTEXT
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.api.acl import ROOT, guarded, token_with
 from tests.support.api.sidecar_check import SIDECAR
@@ -25,9 +23,6 @@ RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read"
 @pytest.mark.slow
 async def test_the_users_of_newer_tokens_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with guarded(tmp_path) as node:
-        access = node.runner.app[CONTEXT].access
-        assert access is not None
-        node.agent.mesh_reports.token_users = partial(token_users, node.agent, access)
         old = await token_with(node.backend, RULES)
         await put(node, "/v1/agent/service/register", {"Name": "older"}, old)
         encoder = SnapshotEncoder(SnapshotHeader(1, 1, {}, 0.0))

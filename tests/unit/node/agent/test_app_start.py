@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from node.backend.acl.tokens import without_acls
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.definitions.services_and_checks import ServiceDefinition
 from raftstate.model.proxy.sidecar_headers import ENVOY
@@ -41,7 +42,9 @@ async def new_cluster(directory: Path) -> AsyncIterator[Node]:
 def stream(node: Node, port: int, pid: str = "of Envoy", **options: Any) -> AbstractAsyncContextManager[Any]:
     proxy = ProxyDefinition(destination_service_name="api", destination_service_id="api", local_service_port=port)
     definition = ServiceDefinition(name="api-sidecar-proxy", kind="connect-proxy", port=21000, proxy=proxy)
-    return node.agent.streams.open(definition, ENVOY, pid, **{"is_starting": True, "is_local_envoy": True, **options})
+    return node.agent.streams.open(
+        definition, ENVOY, pid, authorizer=without_acls, **{"is_starting": True, "is_local_envoy": True, **options}
+    )
 
 
 async def is_healthy(node: Node) -> bool:

@@ -213,7 +213,7 @@ async def test_an_older_sidecar_is_reported_as_not_enforcing_limits(tmp_path: Pa
 def test_the_last_rates_of_an_unresponsive_proxy_are_not_reported() -> None:
     feed = Mock(used_upstreams=tuple, sent=Mock(tests=(), describe_tests=lambda at: ""))
     proxy = ConnectedSidecar("edge", feed, Mock(), "edge", "edge", Mock(), acked_at=1.0)
-    reports = TrafficReports({"edge": proxy})
+    reports = TrafficReports({"edge": proxy}, Mock())
     for calls in (10, 20):
         proxy.acked_at += 2
         traffic = SidecarTraffic(1.0, (CallerCounts("web", calls=calls),), routes=(RouteCounts("http", "a", calls),))

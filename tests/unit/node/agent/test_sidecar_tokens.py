@@ -86,7 +86,7 @@ async def test_the_agents_default_token_can_be_rotated_and_its_deletion_is_repor
         assert await access.own_tokens_warning() == ""
         accessor = row_of(node, new).accessor_id
         await node.backend.apply(commands.DeleteToken(row_of(node, old).accessor_id))
-        await eventually(lambda: node.agent.sidecar_tokens._saved_grants(hash_secret(new)))
+        await eventually(lambda: node.agent.sidecar_tokens.saved_grants(hash_secret(new)))
         await node.backend.apply(commands.DeleteToken(accessor))
         named = f"the agent's default ACL token (accessor ID {accessor}) was deleted"
         assert (await last_line(stream))["TokenError"] == named
@@ -111,7 +111,7 @@ async def test_a_sidecar_without_a_token_is_suspended_when_the_default_policy_be
     async with guarded(tmp_path) as node:
         access_of(node).tokens.set_default(allow=True)
         stream = await opened(node, "")
-        await eventually(lambda: node.agent.sidecar_tokens._saved_grants(""))
+        await eventually(lambda: node.agent.sidecar_tokens.saved_grants(""))
         access_of(node).tokens.set_default(allow=False)
         node.agent.sidecar_tokens.recheck()
         assert "it has no ACL token" in (await last_line(stream))["TokenError"]
@@ -147,15 +147,18 @@ async def test_a_restarted_agent_knows_only_the_tokens_of_its_sidecars_until_the
         accessor = row_of(servers, secret).accessor_id
         async with serving(tmp_path, node="n2", backend=backend, access=access_of(servers)) as node:
             await opened(node, secret)
-        access = AccessControl(TokenResolver(backend), AgentTokens())
+
+        def saved_grants(secret_hash):
+            return node.agent.sidecar_tokens.saved_grants(secret_hash)
+
+        access = AccessControl(TokenResolver(backend, saved_grants=saved_grants), AgentTokens())
+        monkeypatch.setattr(backend, "query", unreachable)
+        monkeypatch.setattr(backend, "query_now", lambda name, params: None)
         async with serving(tmp_path, node="n2", backend=backend, access=access) as node:
-            with monkeypatch.context() as outage:
-                outage.setattr(backend, "query", unreachable)
-                outage.setattr(backend, "query_now", lambda name, params: None)
-                await node.agent.sidecar_tokens.start(access, node.agent.cache)
-                assert (await ask(node, "GET", "/v1/agent/service/web", secret))[0] == 200
-                status, _, headers = await ask(node, "GET", "/v1/agent/service/web", other)
-                assert (status, headers["X-Lictor-Reason"]) == (403, "token-unverified")
+            assert (await ask(node, "GET", "/v1/agent/service/web", secret))[0] == 200
+            status, _, headers = await ask(node, "GET", "/v1/agent/service/web", other)
+            assert (status, headers["X-Lictor-Reason"]) == (403, "token-unverified")
+            monkeypatch.undo()
             await backend.apply(commands.DeleteToken(accessor))
             assert accessor in (await eventually(lambda: node.agent.local.checks.get(CHECK))).row.output
             monkeypatch.setattr(backend, "query", unreachable)

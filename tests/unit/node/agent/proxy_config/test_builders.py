@@ -9,12 +9,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from node.agent.proxy_config.builder import ProxyState
 from node.agent.proxy_config.feed import SidecarFeed
 from node.backend.state_reads.live_views import View
 from node.config.agent_options import AgentOptions
 from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS, Capabilities
 from raftstate.model.rows.catalog import ALL_GATEWAYS, ServiceInstance, ServiceProxy
+from tests.support.nodes.bare_parts import proxy_state
 
 CURRENT = Capabilities.from_headers(dict.fromkeys(CAPABILITY_HEADERS.values(), "1"))
 KINDS = ("", *ALL_GATEWAYS)
@@ -32,7 +32,7 @@ async def build(kind: str, missing: str = "") -> dict[str, Any]:
     views = Mock(acquire=acquire, release=held.remove, on_demand=(), call_operator=AsyncMock(return_value={}))
     row = ServiceInstance("n", "web-proxy", "web-proxy", proxy=ServiceProxy("web", "web-1"))
     options = AgentOptions("n", "10.0.0.1", Path())
-    builder = SidecarFeed(ProxyState(row, CURRENT, kind), options, views, Mock(), Mock()).builder
+    builder = SidecarFeed(proxy_state(row, CURRENT, kind), options, views, Mock(), Mock()).builder
     builder.open(Mock())
     sections = builder.build(partial=False)
     await builder.close()

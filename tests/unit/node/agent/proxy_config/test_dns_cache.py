@@ -44,8 +44,9 @@ class Host:
     async def running(self, *, default_allow: bool = False) -> AsyncIterator[DnsCache]:
         self.wall_clock.time = loop_clock().time
         views = Views(self.servers)
-        self.cache = DnsCache(AgentOptions("n1", "127.0.0.1", self._directory), self.servers, views, self._directory)
-        self.cache.access = AccessControl(TokenResolver(self.servers, default_allow=default_allow), self.tokens)
+        self.access = AccessControl(TokenResolver(self.servers, default_allow=default_allow), self.tokens)
+        options = AgentOptions("n1", "127.0.0.1", self._directory)
+        self.cache = DnsCache(options, self.servers, views, self._directory, self.access)
         await self.cache.start()
         yield self.cache
         await self.cache.stop()
@@ -55,7 +56,7 @@ class Host:
         return list((await self.cache.newest(self.cache.use("catalog.nodes", {}), max_stale_s)).rows)
 
     async def may_read(self, service: str = "web") -> bool:
-        return (await self.cache.principal(self.cache.access)).authorizer.allows("service", service, READ)
+        return (await self.cache.principal(self.access)).authorizer.allows("service", service, READ)
 
 
 def _write_unsynced(path: Path, data: bytes) -> None:
@@ -138,7 +139,7 @@ async def test_the_saved_permissions_end_when_the_servers_return(host: Host) -> 
     host.tokens.set("dns", await token_with(host.servers, RULES))
     async with host.running() as cache:
         await host.nodes()
-        accessor_id = (await cache.principal(cache.access)).accessor_id
+        accessor_id = (await cache.principal(host.access)).accessor_id
     await host.write(c.DeleteToken(accessor_id))
     host.servers.stop()
     async with host.running():

@@ -22,7 +22,7 @@ def connection(address: str, *responses: object) -> SimpleNamespace:
 @pytest.fixture(autouse=True)
 async def first_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clone_guard, "has_address", lambda address: False)
-    await CloneGuard(tmp_path, "id", 5.0).check(connection("192.0.2.1"))
+    await CloneGuard(tmp_path, "id", 5.0, Mock(), Mock()).check(connection("192.0.2.1"))
 
 
 @pytest.mark.parametrize(
@@ -31,17 +31,17 @@ async def first_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ids=["silent", "its own late heartbeat", "older servers", "older servers with ACLs"],
 )
 async def test_it_has_moved(tmp_path: Path, responses: tuple) -> None:
-    guard = CloneGuard(tmp_path, "id", 600.0)
-    guard.on_moved = Mock()
+    on_moved = Mock()
+    guard = CloneGuard(tmp_path, "id", 600.0, on_moved, Mock())
     await guard.check(connection("192.0.2.2", *responses))
-    guard.on_moved.assert_called_once()
+    on_moved.assert_called_once()
 
 
 async def test_a_copy_waits_for_a_leader_and_stays_refused(tmp_path: Path) -> None:
-    guard = CloneGuard(tmp_path, "id", 0.0)
+    guard = CloneGuard(tmp_path, "id", 0.0, Mock(), Mock())
     with pytest.raises(NoLeader):
         await guard.check(connection("192.0.2.2", NoLeader()))
     with pytest.raises(ClonedHost):
         await guard.check(connection("192.0.2.2", HEARD))
     with pytest.raises(ClonedHost, match="node api at"):
-        CloneGuard(tmp_path, "id", 0.0)
+        CloneGuard(tmp_path, "id", 0.0, Mock(), Mock())

@@ -5,24 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
 
-from node.agent.servers.backend import RpcBackend
 from node.agent.servers.leader_link import BUSY_CALLS, PERIOD_S, LeaderLink
 from node.backend.protocol import wire
 from node.backend.protocol.wire import ApplyReply, ApplyRequest, QueryReply, decode, encode
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.methods import Call, Methods
 from node.backend.rpc.server import ServerConnection
-from node.backend.rpc.simulated_partitions import FaultFilter
 from node.errors import Unreachable
 from node.security.tls.contexts import Peer
 from node.tasks import Tasks
 from raftstate.model.levels import LEVEL
 from raftstate.state.commands import KVSet
+from tests.support.nodes.bare_parts import rpc_backend
 from tests.support.timing.virtual_time import in_virtual_time
 
 OWN = "server-1"
@@ -69,7 +68,7 @@ class Scene:
         self.own = self.connect(OWN)
         self.leader = LeaderLink(lambda: self.own, self._dial)
         self.leader.is_offered = True
-        self.backend = RpcBackend(cast(Any, self), node="client-1", faults=FaultFilter(enabled=False))
+        self.backend = rpc_backend(self)
 
     def connect(self, server: str) -> ClientConnection:
         async def apply(call: Call) -> bytes:

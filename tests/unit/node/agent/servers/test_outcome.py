@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
@@ -23,13 +23,13 @@ from node.backend.protocol.operator_rpcs import (
 from node.backend.protocol.peering_rpcs import Establish
 from node.backend.protocol.replication_rpcs import Promote
 from node.backend.protocol.wire import OperatorRequest
-from node.backend.rpc.simulated_partitions import FaultFilter
 from node.errors import Busy, NodeError, NoLeader, NotApproved, OutdatedToken, Refused, UnknownOutcome, Unreachable
 from node.security.login import fetch
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows.auth_method import AuthMethod
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import KVSet, SessionDestroy, UpsertAuthMethod
+from tests.support.nodes.bare_parts import rpc_backend
 from tests.support.promises import PATIENCE_S
 
 
@@ -60,7 +60,7 @@ def backend(*script: NodeError) -> RpcBackend:
 
 
 def backend_on(link: Link) -> RpcBackend:
-    return RpcBackend(cast(Any, link), node="client-1", faults=FaultFilter(enabled=False))
+    return rpc_backend(link)
 
 
 async def test_a_full_queue_does_not_undo_an_attempt_that_may_have_arrived() -> None:

@@ -17,6 +17,7 @@ from node.agent.servers.server_link import ServerLink
 from node.backend.rpc.client import ClientConnection
 from node.config.settings import Liveness
 from node.errors import Overloaded, Unreachable
+from tests.support.nodes.bare_parts import link_owner
 from tests.support.promises import PATIENCE_S
 
 
@@ -28,7 +29,7 @@ class SlowToAccept(ServerLink):
     def __init__(self) -> None:
         servers = KnownServers({f"server-{n}": f"127.0.0.1:{n}" for n in (1, 2, 3)})
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        super().__init__(servers, context, "dc1", Liveness())
+        super().__init__(servers, context, "dc1", Liveness(), link_owner())
         self.given: list[float] = []
         self.served = asyncio.Event()
 

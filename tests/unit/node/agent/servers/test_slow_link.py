@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from node.agent.servers import server_link
-from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
 from node.backend.protocol import wire
@@ -19,6 +18,7 @@ from node.config.settings import Liveness
 from node.errors import TimedOut
 from node.security.tls.contexts import ALPN_RPC, client_context
 from tests.support.api.rpc import rpc_ends
+from tests.support.nodes.bare_parts import link_owner, rpc_backend
 from tests.support.promises import PATIENCE_S, eventually
 
 LARGE = bytes(4 * 1024 * 1024)
@@ -36,7 +36,9 @@ async def connected(directory: Path, methods: Methods, *, old_server: bool = Fal
         if old_server:
             ends.listener.context.set_alpn_protocols([ALPN_RPC])
         servers = KnownServers({"server-1": f"127.0.0.1:{ends.port}"})
-        link = LinkWithoutHeartbeats(servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness())
+        link = LinkWithoutHeartbeats(
+            servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner()
+        )
         link.start()
         try:
             yield ends, link, await link.connection(PATIENCE_S)
@@ -133,7 +135,7 @@ async def test_a_busy_server_is_not_mistaken_for_one_that_rejects_the_agent(
     monkeypatch.setattr(server_link, "OVERLOADED_S_MIN", 0.01)
     async with rpc_ends(tmp_path, Methods()) as ends:
         servers = KnownServers({"server-1": f"127.0.0.1:{ends.port}"})
-        link = ServerLink(servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness())
+        link = ServerLink(servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner())
         link.start()
         try:
             await eventually(lambda: attempts > server_link.REJECTIONS_BEFORE_WARNING)
@@ -159,7 +161,7 @@ async def test_snapshots_survive_the_loss_of_the_shared_connection(tmp_path: Pat
     methods.add_stream(wire.SNAPSHOT_SAVE, halves)
     methods.add(wire.SNAPSHOT_RESTORE, restore)
     async with connected(tmp_path, methods, old_server=old_server) as (ends, link, _):
-        backend = RpcBackend(link, node="client-1", faults=None)
+        backend = rpc_backend(link)
         assert sum([len(chunk) async for chunk in backend.snapshot_save()]) == 2 * len(LARGE)
         await backend.snapshot_restore(halves())
         assert len(restored) == 2 * len(LARGE)

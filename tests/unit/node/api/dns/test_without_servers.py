@@ -15,7 +15,7 @@ from node.api.dns.server import DnsServer
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.config.settings import DnsSettings
 from raftstate.state import commands
-from tests.support.api.acl import token_with
+from tests.support.api.acl import ROOT, token_with
 from tests.support.api.dns import RULES, LostServers, ask
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import PATIENCE_S, eventually
@@ -29,11 +29,11 @@ class Host:
 
     @asynccontextmanager
     async def running(self, max_stale_s: float = 3600, deny_offline_after_s: float = 0) -> AsyncIterator[Node]:
-        self.access = AccessControl(TokenResolver(self.servers), self.tokens)
-        self.access.tokens.deny_offline_after_s = deny_offline_after_s
-        async with serving(self.directory, backend=self.servers, cache_after_s=0.0) as node:
+        tokens = TokenResolver(self.servers, management_secret=ROOT, deny_offline_after_s=deny_offline_after_s)
+        self.access = AccessControl(tokens, self.tokens)
+        async with serving(self.directory, backend=self.servers, access=self.access, cache_after_s=0.0) as node:
             settings = DnsSettings(max_stale_s=max_stale_s)
-            self.dns = DnsServer(self.servers, node.agent, settings=settings, access=self.access)
+            self.dns = DnsServer(self.servers, node.agent, settings=settings)
             await self.dns.start("127.0.0.1", 0)
             try:
                 yield node
@@ -49,7 +49,8 @@ class Host:
 
 
 async def register(node: Node, service: str, address: str = "10.0.0.1") -> None:
-    await node.put("/v1/catalog/register", {"Node": "far", "Address": address, "Service": {"Service": service}})
+    body = {"Node": "far", "Address": address, "Service": {"Service": service}}
+    await node.put("/v1/catalog/register", body, headers={"X-Consul-Token": ROOT})
 
 
 @pytest.fixture

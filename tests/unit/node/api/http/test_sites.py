@@ -7,7 +7,6 @@ import ipaddress
 import ssl
 import stat
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -21,10 +20,10 @@ from cryptography.hazmat.primitives.serialization import (
 from node.config.file import load_config
 from node.errors import ConfigErrors, PkiError
 from node.host.installation import envoy_install_command
-from node.processes.startup.host_services import HostServices
 from node.security.tls import certificates as pki
 from node.security.tls.https import https_context
 from tests.support.api.http_api import SigningBackend, TestCa, serving
+from tests.support.nodes.bare_parts import host_services
 from tests.support.ports import free_ports
 
 
@@ -44,7 +43,7 @@ async def test_plain_http_a_unix_socket_and_https_are_served_at_once(tmp_path: P
     text += f'https_cert_file = "{cert}"\nhttps_key_file = "{key}"\n'
     config = load_config(config_file(tmp_path, text, 'http_allowed_hosts = ["Mesh.Example"]'))
     backend = SigningBackend(TestCa())
-    services = HostServices(config, config.node("c"), backend, on_stop=lambda why: None, on_reload=AsyncMock())
+    services = host_services(config, config.node("c"), backend)
     await services.start()
     path = "/v1/agent/services"
     try:
@@ -74,13 +73,14 @@ async def test_plain_http_a_unix_socket_and_https_are_served_at_once(tmp_path: P
 async def test_the_xds_port_is_reported_as_closed_without_the_envoy_extra(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("node.processes.startup.host_services.xds_available", lambda: False)
+    monkeypatch.setattr("node.processes.startup.agent_options.xds_available", lambda: False)
+    monkeypatch.setattr("node.api.envoy.install.xds_available", lambda: False)
     caplog.set_level("INFO", "lictor.node")
     http, grpc = free_ports(2)
     file = config_file(tmp_path, f"http_port = {http}\n")
     file.write_text(file.read_text().replace("grpc_port = 0", f"grpc_port = {grpc}"))
     config, backend = load_config(file), SigningBackend(TestCa())
-    services = HostServices(config, config.node("c"), backend, on_stop=lambda why: None, on_reload=AsyncMock())
+    services = host_services(config, config.node("c"), backend)
     await services.start()
     try:
         assert f"xDS is not served on port {grpc}; to use Envoy, run: {envoy_install_command()}" in caplog.text
@@ -97,7 +97,7 @@ async def test_a_reload_with_an_unreadable_key_changes_nothing(tmp_path: Path) -
     text = f'http_port = 0\nhttps_port = {port}\nhttps_cert_file = "{cert}"\nhttps_key_file = "{key}"\n'
     config = load_config(config_file(tmp_path, text))
     backend = SigningBackend(TestCa())
-    services = HostServices(config, config.node("c"), backend, on_stop=lambda why: None, on_reload=AsyncMock())
+    services = host_services(config, config.node("c"), backend)
     await services.start()
     trust = ssl.create_default_context(cafile=str(files.ca))
 
@@ -111,10 +111,10 @@ async def test_a_reload_with_an_unreadable_key_changes_nothing(tmp_path: Path) -
         form = (Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret"))
         key.write_bytes(load_pem_private_key(good, None).private_bytes(*form))
         with pytest.raises(PkiError, match=r"HTTPS of c: .*c-https-key\.pem is encrypted"):
-            await services.reload_certificates(config.node("c"))
+            await services.certificates.reload(config.node("c"))
         assert await shown() == before
         pki.issue_https_cert(files.directory, "c")
-        await services.reload_certificates(config.node("c"))
+        await services.certificates.reload(config.node("c"))
         assert await shown() != before
     finally:
         await services.stop()

@@ -6,24 +6,23 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from node.agent.proxy_config.plan_instances import PlanInstances
 from node.agent.servers import subscriptions
-from node.agent.servers.backend import RpcBackend
 from node.backend.fairness import scheduler
 from node.backend.interface import ViewEvent
 from node.backend.protocol import wire
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.methods import Call, Feed, Methods
 from node.backend.rpc.server import SUBSCRIPTIONS_FACTOR
-from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.live_views import Views, ViewSet
 from node.config.settings import Limits
 from node.server.rpc.methods import is_essential
 from tests.support.api.rpc import rpc_ends
+from tests.support.nodes.bare_parts import rpc_backend
 from tests.support.promises import PATIENCE_S, eventually
 
 CALLS_MAX = 16
@@ -41,8 +40,7 @@ class Agent:
         self.methods = Methods()
         self.methods.add_feed(wire.SUBSCRIBE, self._feed, is_essential)
         self.methods.add("echo", self._echo)
-        self.backend = RpcBackend(cast(Any, self), node="client-1", faults=FaultFilter(enabled=False))
-        self.backend.subscriptions.on_exhausted = self.problems.append
+        self.backend = rpc_backend(self, self.problems.append)
         self.views = Views(self.backend)
 
     def _feed(self, call: Call, feed: Feed) -> bool:

@@ -41,8 +41,8 @@ class ReportingProxy:
 
     def restart_agent(self) -> None:
         self.connected: dict[str, ConnectedSidecar] = {}
-        self.traffic = TrafficReports(self.connected)
-        self.agent = MeshReports(Mock(), Mock(services={}), Mock(), self.traffic, Mock())
+        self.traffic = TrafficReports(self.connected, Mock())
+        self.agent = MeshReports(Mock(), Mock(services={}), Mock(), self.traffic, Mock(), tuple, None)
 
     def connect(self) -> None:
         feed = Mock(used_upstreams=tuple, sent=Mock(tests=(), describe_tests=lambda at: ""))

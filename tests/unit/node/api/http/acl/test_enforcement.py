@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from node.api.dns.server import DnsServer
 from node.api.http.endpoints.table import all_routes
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.backend.acl.tokens import AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.kv import Session
@@ -261,8 +261,8 @@ async def test_a_web_page_gets_nothing_without_a_token(tmp_path: Path) -> None:
 async def test_dns_returns_what_the_agents_token_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await put(node, "/v1/agent/service/register", {"Name": "web", "Port": 80, "Address": "10.1.1.1"})
-        tokens = AgentTokens()
-        server = DnsServer(node.backend, node.agent, access=AccessControl(TokenResolver(node.backend), tokens))
+        tokens = node.agent.access.agent_tokens
+        server = DnsServer(node.backend, node.agent)
         await server.start("127.0.0.1", 0)
         try:
 

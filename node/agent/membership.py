@@ -1,0 +1,36 @@
+"""What an agent needs to know about its node's place in the cluster, on a server and on a client alike."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+import msgspec
+
+from node.agent.renaming import Certificate
+from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.consensus_rpcs import ProbedServer
+from node.security.tls.node_warnings import NodeWarnings
+from node.security.tls.renewal import CertificateRenewal
+
+
+class Probes(Protocol):
+    """Finds out whether servers are up, and what they think of this node."""
+
+    async def results(self) -> Sequence[ProbedServer]:
+        """Return the state of each known server."""
+
+    async def results_for(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
+        """Return the state of these servers, given by name."""
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The node's certificate, and its view of the servers."""
+
+    certificate: Certificate | None
+    """None on a server, whose certificate contains its Raft ID and does not change with its name."""
+    renewal: CertificateRenewal
+    warnings: NodeWarnings
+    probes: Probes
+    access_defaults: AccessDefaults
+    """Those that the node has started with."""
