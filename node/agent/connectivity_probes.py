@@ -18,6 +18,7 @@ from node.backend.interface import Backend, backend_of
 from node.backend.protocol.reports import AgentProbeRequest
 from node.backend.selection.listed_instances import instances_query, remote_endpoints
 from node.backend.selection.proxy_settings import endpoints_of
+from node.observability.traffic import older
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
 from raftstate.model.rows.catalog import InstanceHealth
@@ -52,7 +53,7 @@ async def run_probes(
     if results is None:
         results = await _probe_from_agent(backend, leaves, request, targets, probes.upstreams_of(request.instance))
     outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
-    return tuple(outcomes.get(callee, GONE) for callee in callees)
+    return tuple(older.completed_probe(outcomes.get(callee, GONE)) for callee in callees)
 
 
 async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:

@@ -47,10 +47,9 @@ class _Failure(NamedTuple):
 
     reason: str
     text: str
-    """The failure's description. Keep the wording, because agents before 0.4.0 choose their advice by it."""
 
 
-_INCOMPLETE = _Failure(ABANDONED, "gave no whole answer")
+_INCOMPLETE = _Failure(ABANDONED, "did not complete its response")
 
 
 class _CallerErrors(msgspec.Struct):
@@ -247,18 +246,18 @@ class Callers:
 
 
 def _connect_failed(error: str = "") -> _Failure:
-    return _Failure(CONNECT_FAILED, f"took no connection: {error}".removesuffix(": "))
+    return _Failure(CONNECT_FAILED, f"did not accept the connection: {error}".removesuffix(": "))
 
 
 def _classify(code: int, origin: str) -> _Failure:
     """Classify a failed request by the status and origin of its response."""
     if origin == "app-down":
-        return _connect_failed() if code == 503 else _Failure(INVALID_RESPONSE, "gave no usable answer")
+        return _connect_failed() if code == 503 else _Failure(INVALID_RESPONSE, "sent an invalid response")
     if origin == "timeout":
-        return _Failure(NO_RESPONSE, "did not answer in time")
+        return _Failure(NO_RESPONSE, "did not respond in time")
     if origin == FAULT:
-        return _Failure(INJECTED_FAULT, f"answered {code} on purpose, by request-tests")
-    return _Failure(SERVER_ERROR, f"answered {code}") if code else _INCOMPLETE
+        return _Failure(INJECTED_FAULT, f"responded with {code} on purpose, by request-tests")
+    return _Failure(SERVER_ERROR, f"responded with {code}") if code else _INCOMPLETE
 
 
 def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
@@ -269,7 +268,7 @@ def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
             failures[_classify(code, origin)] += count
     for (_, status, origin), count in http.grpc_calls.items():
         if origin == "app" and status != "none" and is_server_error(status):
-            failures[_Failure(GRPC_ERROR, f"answered with the gRPC status {status_name(status)}")] += count
+            failures[_Failure(GRPC_ERROR, f"responded with the gRPC status {status_name(status)}")] += count
     return failures
 
 

@@ -9,6 +9,7 @@ from proxy.admission.call import Call, LiveCalls
 from proxy.config.configuration import Configuration
 from proxy.mux import frames
 from raftstate.model.proxy.request_tests import BLACKHOLE, RESET, RESET_MARKER, ConnectionFault
+from raftstate.model.proxy.traffic import PeerCause
 
 
 class ConnectionFaults:
@@ -35,7 +36,7 @@ class ConnectionFaults:
         faults = [fault for fault in self.active if fault.affects_caller(call.identity.name, call.identity.instance)]
         actions = {fault.action for fault in faults}
         if RESET in actions:
-            call.terminate(frames.CANCELLED, RESET_MARKER)
+            call.terminate(frames.CANCELLED, RESET_MARKER, PeerCause.INJECTED.value)
         elif BLACKHOLE in actions:
             call.set_delay(math.inf)
         else:

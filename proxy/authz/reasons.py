@@ -1,11 +1,11 @@
-"""Human-readable explanations of denied calls."""
+"""Explains denied calls: in a sentence for people, and as facts for the diagnosis."""
 
 from __future__ import annotations
 
 from msgspec import UNSET
 
 from proxy.authz.intentions import Decision
-from raftstate.model.proxy.traffic import NO_CAUSE, Refusal, RefusalCause, RefusalKind
+from raftstate.model.proxy.traffic import NO_CAUSE, PeerCause, Refusal, RefusalCause, RefusalKind
 from raftstate.model.rows.intention import DENY, WILDCARD, Intention
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.wording import describe_ports
@@ -45,12 +45,28 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
 
 def cause_of(decision: Decision | None, port: str = "") -> RefusalCause:
     """Return the facts about a denied call to a named port that a diagnosis uses."""
+    if decision is None:
+        return NO_CAUSE
     kind = ""
-    if decision is not None and decision.jwt_reply is not None:
+    if decision.jwt_reply is not None:
         kind = decision.jwt_reply.refusal_kind
-    elif decision is not None and decision.by_deny_permission:
+    elif decision.by_deny_permission:
         kind = RefusalKind.DENY_PERMISSION.value
-    return RefusalCause(port=port or UNSET, kind=kind or UNSET) if port or kind else NO_CAUSE
+    return RefusalCause(port=port or UNSET, kind=kind)
+
+
+def peer_cause_of(decision: Decision) -> str:
+    """Return the value of the `PeerCause` that the caller gets with a denial."""
+    intention = decision.intention
+    if intention is None or intention.action != DENY:
+        return PeerCause.OTHER_DENIAL.value
+    if intention.ports:
+        return PeerCause.PORTS.value
+    has_wildcard = WILDCARD in (intention.source_name, intention.destination_name)
+    names_instance = intention.source_service or intention.destination_service
+    if has_wildcard or names_instance or intention.source_peer or intention.permissions:
+        return PeerCause.OTHER_DENIAL.value
+    return PeerCause.EXACT_INTENTION.value
 
 
 def _side(intention: Intention, side: str) -> str:

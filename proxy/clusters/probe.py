@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proxy.clusters.gateway_dialer import ATTEMPTS_MAX, Via, explain_alert, no_gateway, server_name_of, via_of
@@ -88,7 +89,7 @@ async def probe_instance(
 
 
 async def _result_of(
-    probe: Callable[[HostPort, Callable[[], None]], Awaitable[tuple[str, str]]],
+    probe: Callable[[HostPort, Callable[[], None]], Awaitable[ProbeResult]],
     at: HostPort,
     *,
     is_gateway: bool = False,
@@ -101,7 +102,7 @@ async def _result_of(
 
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await probe(at, connected)
+            return replace(await probe(at, connected), address=address)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
         if is_gateway and is_connected:
@@ -131,13 +132,15 @@ async def _probe(
     via: Via | None,
     at: HostPort,
     on_connected: Callable[[], None],
-) -> tuple[str, str]:
-    """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
+) -> ProbeResult:
+    """Make the probe call, and return its result without the address."""
     material = await asyncio.to_thread(build_material, leaf, roots, linked)
     if now_s < material.not_before_s:
-        return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
+        return ProbeResult(
+            "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
+        )
     if now_s > material.not_after_s:
-        return "certificate", "the caller's own certificate has expired, according to its host's clock"
+        return ProbeResult("certificate", "the caller's own certificate has expired, according to its host's clock")
     name = server_name_of(material.identity, callee.cluster, via)
     context = material.client_for(mux=True, http2=True)
     addresses = [numeric] if (numeric := numeric_address(*at)) is not None else await resolve(*at)
@@ -149,23 +152,24 @@ async def _probe(
         material.check_trusted(handshake, now_s)
         check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id, callee.cluster)
         if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
-            return "revoked", reason
+            return ProbeResult("revoked", reason)
         if handshake.alpn not in ALPN_VERSIONS and callee.port_name:
-            return "wrong-service", f"it {ONLY_DEFAULT_PORT}"
+            return ProbeResult("wrong-service", f"it {ONLY_DEFAULT_PORT}")
         if handshake.alpn not in ALPN_VERSIONS:
-            return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
+            return ProbeResult("", "it is not a Lictor sidecar, so only a real call shows whether it accepts one")
         reference = port_reference(callee.service, callee.port_name or "")
         writer.write(frames.frame(frames.OPEN, 1, probe_name(reference).encode()))
-        code, text = await _read_result(reader)
+        code, reason = await _read_result(reader)
     finally:
         writer.transport.abort()
+    text, peer_cause = frames.split_cause(reason)
     if code == frames.WRONG_SERVICE and text == f"this is {callee.service}, not {reference}":
-        return "wrong-service", f"it {ONLY_DEFAULT_PORT}"
+        return ProbeResult("wrong-service", f"it {ONLY_DEFAULT_PORT}")
     if code == frames.NORMAL and text:
-        return "unusable-answer", text
+        return ProbeResult("unusable-answer", text)
     if code == frames.NORMAL or (code == frames.WRONG_SERVICE and probe_name(callee.service) in text):
-        return "", ""  # WRONG_SERVICE comes from a sidecar of an older release, which does not support probes
-    return frames.CODE_NAMES.get(code, "lost"), text
+        return ProbeResult()  # WRONG_SERVICE comes from a sidecar of an older release, which does not support probes
+    return ProbeResult(frames.CODE_NAMES.get(code, "lost"), text, peer_cause=peer_cause or UNSET)
 
 
 async def _read_result(reader: asyncio.StreamReader) -> tuple[int, str]:

@@ -331,7 +331,7 @@ class UpdateStream:
                 finished=self._finished,
                 open_calls=open_calls,
                 app_error=self._app_error(),
-                probe_reports=self._prober.take_results(),
+                probe_reports=self._traffic.accepted_probes(self._prober.take_results()),
             )
             body = to_json(ack) if ack != SidecarAck() else b""
             try:

@@ -9,27 +9,27 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
-from msgspec import UNSET
 
+from proxy.control.older_agents import (
+    compatible_counts,
+    compatible_ejections,
+    compatible_observations,
+    compatible_probes,
+    compatible_routes,
+)
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.draining import OpenCalls
 from raftstate.model.proxy.external import STATES_MAX, ExternalState
-from raftstate.model.proxy.observations import SOMETIMES_NORMAL, STALLED, FailureStreak, ProxyObservations
 from raftstate.model.proxy.route_traffic import RouteCounts
-from raftstate.model.proxy.sidecar import SidecarAck, Watch
+from raftstate.model.proxy.sidecar import ProbeReport, SidecarAck, Watch
 from raftstate.model.proxy.traffic import (
-    GRPC_ERROR,
-    NO_CAUSE,
     CallerCounts,
-    EjectedInstance,
-    RefusalCause,
     SidecarTraffic,
     Tap,
     TappedCall,
 )
 from raftstate.model.proxy.transparent import EgressCounts
-from raftstate.model.values.latency import NO_LATENCY
 from raftstate.model.values.pod_identity import may_be_mesh_name
 from raftstate.model.wire import to_json
 
@@ -133,18 +133,18 @@ class TrafficReports:
         if self._watch is None or now < self._due_at:
             return None
         report = self._sidecar.report()
-        all_counts = [_compatible(counts, self._watch) for counts in report.traffic]
+        all_counts = [compatible_counts(counts, self._watch) for counts in report.traffic]
         changed = [counts for counts in all_counts if self._reported.get(_key(counts)) != counts]
         return SidecarTraffic(
             self._since,
             tuple(counts for counts in changed if not counts.destination),
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            ejected=_compatible_ejections(report.ejected, self._watch),
+            ejected=compatible_ejections(report.ejected, self._watch),
             plaintext=report.plaintext,
             redirection=report.redirection,
-            observations=_compatible_observations(report.observations, self._watch),
-            routes=self._changed_routes(_compatible_routes(report.routes, self._watch)),
+            observations=compatible_observations(report.observations, self._watch),
+            routes=self._changed_routes(compatible_routes(report.routes, self._watch)),
             breakdown=self._take_breakdown(self._watch.breakdowns) if self._watch.figures else None,
             watched=self._watch.breakdowns,
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
@@ -210,6 +210,10 @@ class TrafficReports:
         self.wants_count = False
         return await self._sidecar.open_calls()
 
+    def accepted_probes(self, reports: Iterable[ProbeReport]) -> tuple[ProbeReport, ...]:
+        """Return the results of probes in the form that the agent accepts."""
+        return tuple(compatible_probes(report, self._watch) for report in reports)
+
     def take_calls(self) -> tuple[TappedCall, ...]:
         """Return and clear the queued calls."""
         queued = tuple(self._calls)
@@ -240,62 +244,6 @@ def _truncate_states(states: tuple[ExternalState, ...]) -> tuple[ExternalState, 
 
 def _failed(all_counts: Iterable[CallerCounts]) -> int:
     return sum(item.errors + item.refusals + item.audited for item in all_counts)
-
-
-def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
-    """Return the counts without the fields that the agent would reject because it runs an older release."""
-    if not watch.tcp_bytes:
-        counts = msgspec.structs.replace(counts, tcp_bytes=0)
-    if not watch.figures:
-        counts = msgspec.structs.replace(counts, fine_latency=NO_LATENCY)
-    if not watch.call_outcomes:
-        cause = RefusalCause(counts.refusal_cause.detail, counts.refusal_cause.entry)
-        counts = msgspec.structs.replace(counts, refusal_cause=NO_CAUSE if cause == NO_CAUSE else cause)
-    if not watch.reason_codes:
-        counts = msgspec.structs.replace(
-            counts, failure_reason=_DEFAULTS.failure_reason, refusal_cause=_DEFAULTS.refusal_cause
-        )
-    if not watch.details:
-        counts = msgspec.structs.replace(counts, last_error=_DEFAULTS.last_error, failed_by=_DEFAULTS.failed_by)
-    return counts
-
-
-def _compatible_routes(routes: Sequence[RouteCounts], watch: Watch) -> Sequence[RouteCounts]:
-    """Like `_compatible`, for routes."""
-    if not watch.reason_codes:
-        return ()
-    return routes if watch.figures else [msgspec.structs.replace(item, fine_latency=NO_LATENCY) for item in routes]
-
-
-def _compatible_ejections(ejected: tuple[EjectedInstance, ...], watch: Watch) -> tuple[EjectedInstance, ...]:
-    """Like `_compatible`, for ejections."""
-    if not watch.details:
-        return ()
-    if not watch.figures:
-        ejected = tuple(msgspec.structs.replace(item, node="") for item in ejected)
-    return ejected if watch.reason_codes else tuple(msgspec.structs.replace(item, cause="") for item in ejected)
-
-
-def _compatible_observations(observations: ProxyObservations, watch: Watch) -> ProxyObservations | None:
-    """Like `_compatible`, for observations."""
-    if not watch.reason_codes:
-        return None
-    if not watch.call_outcomes:
-        failures = _streaks_for_0_5(observations.failures)
-        observations = msgspec.structs.replace(observations, failures=failures, failing_jobs=(), rejected_callers=())
-    if watch.failing_targets:
-        return observations
-    return msgspec.structs.replace(observations, failing_targets=(), dialed_ports=(), unprotected_ports=())
-
-
-def _streaks_for_0_5(streaks: Iterable[FailureStreak]) -> tuple[FailureStreak, ...]:
-    """Omit the fields that release 0.5.0 rejects, and the streaks whose severity it would overrate."""
-    known = (item for item in streaks if item.reason not in (*SOMETIMES_NORMAL, STALLED, GRPC_ERROR))
-    return tuple(msgspec.structs.replace(item, port=UNSET, is_unusual=UNSET, refusal_kind=UNSET) for item in known)
-
-
-_DEFAULTS = CallerCounts("")
-"""Supplies the default values. The encoder omits a field only if it is the default object itself, not a copy."""
 
 
 def _key(counts: CallerCounts) -> tuple[str, str]:

@@ -26,7 +26,7 @@ from proxy.identity.peer import Revoked, TrustBundle, Validity, check_peer, chec
 from proxy.identity.renewal import Prover, proven_identity
 from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
-from proxy.mux import ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_VERSIONS
+from proxy.mux import ALPN_CAUSES, ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
 from proxy.net.peer_chains import sent_chain
 from raftstate.model.rows.certificates import Leaf
@@ -72,7 +72,8 @@ class TlsMaterial(NamedTuple):
 
     def renewal_proof(self, handshake: HandshakeResult) -> bytes:
         """Return the proof of our certificate for a session; empty if its peer needs or understands none."""
-        if handshake.alpn not in (ALPN_RENEWAL, ALPN_SMALL_WINDOWS) or handshake.own_der == self.prover.chain_der[0]:
+        is_understood = handshake.alpn in (ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_CAUSES)
+        if not is_understood or handshake.own_der == self.prover.chain_der[0]:
             return b""
         return self.prover.prove(handshake.own_der, handshake.chain_der[0])
 

@@ -19,5 +19,7 @@ ALPN_RENEWAL = "lictor-mux/3"
 """Version 2, and the RENEWAL frame."""
 ALPN_SMALL_WINDOWS = "lictor-mux/4"
 """Version 3, but streams begin with the smallest window, so that all further credit is counted when it is granted."""
-ALPN_VERSIONS = (ALPN_SMALL_WINDOWS, ALPN_RENEWAL, ALPN_DIALED, ALPN)
+ALPN_CAUSES = "lictor-mux/5"
+"""Version 4, and REFUSE and RESET may also carry a cause for the diagnosis."""
+ALPN_VERSIONS = (ALPN_CAUSES, ALPN_SMALL_WINDOWS, ALPN_RENEWAL, ALPN_DIALED, ALPN)
 """In order of preference."""

@@ -72,7 +72,8 @@ class MuxStream:
 
     __slots__ = (
         "_calls", "_core", "_credit", "_header", "_header_size", "_is_truncated", "_window", "accepted", "closed",
-        "data_sent", "dialed", "fin_in", "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
+        "data_sent", "dialed", "fin_in", "fin_out", "fin_requested", "id", "owner", "peer", "peer_cause",
+        "pending", "service",
     )  # fmt: skip
 
     def __init__(self, core: MuxCore, stream_id: int, service: str, peer: Channel, owner: StreamOwner | None) -> None:
@@ -90,6 +91,8 @@ class MuxStream:
         self.dialed = ""
         """On the accepting side. At a gateway, it is the caller's :attr:`proxy.http.client.Client.dialed`. At a
         sidecar, it is the name of the called port, if the caller takes that for the default one."""
+        self.peer_cause = ""
+        """The `raftstate.model.proxy.traffic.PeerCause` with which the other side has refused or reset it, if any."""
         self.peer = peer
         self.owner = owner
         self.accepted = False
@@ -210,17 +213,19 @@ class MuxStream:
             if self._core.widens_windows and not self.fin_in:
                 self.widen_window()
 
-    def refuse(self, code: int, text: str) -> None:
+    def refuse(self, code: int, text: str, cause: str = "") -> None:
         """Refuse the stream. Call this only if none of its data has reached the app."""
-        if not self.closed:
-            self._core.send_control(frames.frame_with_code(frames.REFUSE, self.id, code, text))
-            self._core.remove_stream(self)
+        self._drop(frames.REFUSE, code, text, cause)
 
-    def reset(self, code: int, text: str) -> None:
+    def reset(self, code: int, text: str, cause: str = "") -> None:
         """Drop both directions and notify the other side. The peer channel is not called."""
+        self._drop(frames.RESET, code, text, cause)
+
+    def _drop(self, kind: int, code: int, text: str, cause: str) -> None:
+        core = self._core
         if not self.closed:
-            self._core.send_control(frames.frame_with_code(frames.RESET, self.id, code, text))
-            self._core.remove_stream(self)
+            core.send_control(frames.frame_with_code(kind, self.id, code, text, cause if core.sends_causes else ""))
+            core.remove_stream(self)
 
     # Used by the core
 
@@ -388,6 +393,8 @@ class MuxCore:
         self.max_streams = max_streams
         self.sends_dialed = False
         """Whether the peer understands :attr:`MuxStream.dialed`."""
+        self.sends_causes = False
+        """Whether the peer understands :attr:`MuxStream.peer_cause`."""
         self._acceptor = acceptor
         self._parser = frames.FrameParser()
         self._last_id = -1
@@ -597,7 +604,8 @@ class MuxCore:
         elif kind == frames.FIN:
             stream.on_fin()
         elif kind == frames.RESET:
-            code, text = frames.decode_code_and_reason(payload)
+            code, reason = frames.decode_code_and_reason(payload)
+            text, stream.peer_cause = frames.split_cause(reason)
             peer = stream.peer
             self.remove_stream(stream)
             peer.abort(_reset_error(code, text))
@@ -608,7 +616,8 @@ class MuxCore:
             if stream.owner is not None:
                 stream.owner.stream_accepted(stream)
         else:
-            code, text = frames.decode_code_and_reason(payload)
+            code, reason = frames.decode_code_and_reason(payload)
+            text, stream.peer_cause = frames.split_cause(reason)
             owner, stream.owner = stream.owner, None
             self.remove_stream(stream)
             if owner is not None:

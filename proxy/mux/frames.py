@@ -30,9 +30,12 @@ In version 2, NUL and `MuxStream.dialed` may follow.
 ACCEPT: Final = 5
 """The stream is accepted and the app connected; no payload."""
 REFUSE: Final = 6
-"""The stream is refused, and no byte of it reached the app; payload: code u8, reason UTF-8."""
+"""The stream is refused, and no byte of it reached the app; payload: code u8, reason UTF-8.
+
+In version 5, NUL and `MuxStream.peer_cause` may follow.
+"""
 RESET: Final = 7
-"""The stream is dropped in both directions; payload: code u8, reason UTF-8."""
+"""The stream is dropped in both directions; payload as for REFUSE."""
 PING: Final = 8
 """Payload: up to 8 bytes, which PONG returns."""
 PONG: Final = 9
@@ -44,6 +47,7 @@ RENEWAL: Final = 11
 HEADER_BYTES: Final = 8
 MAX_CONTROL_BYTES: Final = 1024
 """Longest payload of a frame that is not DATA."""
+CAUSE_CHARS_MAX: Final = 32
 MAX_DATA_BYTES: Final = (1 << 24) - 1
 COPY_BYTES: Final = 16 * 1024
 """Shorter pieces of DATA are copied, so that they do not keep the whole read buffer alive."""
@@ -99,9 +103,10 @@ def window(stream_id: int, credit: int) -> bytes:
     return _pack_header(WINDOW << 24 | 4, stream_id) + _U32.pack(credit)
 
 
-def frame_with_code(kind: int, stream_id: int, code: int, text: str) -> bytes:
+def frame_with_code(kind: int, stream_id: int, code: int, text: str, cause: str = "") -> bytes:
     """Return a REFUSE, RESET or GOAWAY frame; the text is truncated to fit."""
-    payload = bytes((code,)) + text.encode()[: MAX_CONTROL_BYTES - 1]
+    suffix = b"\0" + cause.encode() if cause else b""
+    payload = bytes((code,)) + text.encode()[: MAX_CONTROL_BYTES - 1 - len(suffix)] + suffix
     return frame(kind, stream_id, payload)
 
 
@@ -118,6 +123,12 @@ def decode_code_and_reason(payload: bytes | memoryview) -> tuple[int, str]:
     if not payload:
         raise MuxError("REFUSE, RESET or GOAWAY without a code")
     return payload[0], bytes(payload[1:]).decode("utf-8", "replace")
+
+
+def split_cause(reason: str) -> tuple[str, str]:
+    """Return the text and the cause in the reason of a REFUSE or RESET frame. The cause may be empty."""
+    text, _, cause = reason.partition("\0")
+    return text, cause[:CAUSE_CHARS_MAX]
 
 
 class FrameParser:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import UNSET
 
 from proxy.message.head import NO_REQUEST, RequestHead
+from proxy.message.local_reply import DENIED
 from raftstate.model.proxy.observations import (
     APP_REGRESSION,
     INGRESS,
@@ -70,6 +71,7 @@ class _Streak(msgspec.Struct):
     calls_at_last: int = 0
     message: str = ""
     refusal_kind: str = ""
+    peer_cause: str = ""
     endpoint_regressed: bool = False
     """Whether the last failure was at an endpoint that has stopped working, however few of the calls it gets."""
     request: tuple[bytes, bytes, bytes] = (b"", b"", b"")
@@ -145,6 +147,7 @@ class FailureLog:
         port: str = "",
         refusal_kind: str = "",
         endpoint_regressed: bool = False,
+        peer_cause: str = "",
     ) -> None:
         """Count a failure. ``calls``: the running total, including this call. ``now``: seconds since the epoch."""
         self.by_reason[reason] += 1
@@ -162,6 +165,7 @@ class FailureLog:
         streak.count += 1
         streak.endpoint_regressed = endpoint_regressed
         streak.refusal_kind = refusal_kind
+        streak.peer_cause = peer_cause
         streak.last, streak.calls_at_last = now, calls
         if head.target.startswith(b"/"):
             streak.add_path(head.method, head.target)
@@ -200,5 +204,6 @@ class FailureLog:
                 requests=() if is_noise else streak.requests(),
                 port=kind.port or UNSET,
                 is_unusual=is_unusual or UNSET,
-                refusal_kind=streak.refusal_kind or UNSET,
+                refusal_kind=streak.refusal_kind if streak.origin == DENIED else streak.refusal_kind or UNSET,
+                peer_cause=streak.peer_cause or UNSET,
             )

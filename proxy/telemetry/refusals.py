@@ -11,7 +11,7 @@ import msgspec
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
 from raftstate.model.proxy.plan import Plan
 from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpstream
-from raftstate.model.proxy.traffic import CALLERS_MAX, NO_CAUSE, CallerCounts, Refusal, RefusalCause
+from raftstate.model.proxy.traffic import CALLERS_MAX, PLAIN_DENIAL, CallerCounts, Refusal, RefusalCause
 from raftstate.model.values.listener_name import is_listener
 
 TEXT_MAX = 500
@@ -38,6 +38,7 @@ class LocalRejections:
         *,
         is_overflow: bool = False,
         kind: str = "",
+        peer_cause: str = "",
     ) -> None:
         """Count a call. ``routed_to``: its route's service, if it has a route. ``text``: why it was rejected."""
         destination = self.destination(upstream, routed_to)
@@ -45,13 +46,15 @@ class LocalRejections:
             return
         if upstream.denied and not self.revocation:
             message = f"The upstream {upstream.name} resolves by port to {upstream.denied}, but no intention allows"
-            reason, cause = Refusal("denied", "", f"{message} {me.service} to call it."), NO_CAUSE
+            reason = Refusal("denied", "", f"{message} {me.service} to call it.")
+            cause = PLAIN_DENIAL
         else:
             # Keep this wording: agents before 0.4.0 parse the sentence for the detail.
             message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
             reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
             entry = ("service-defaults", me.service) if is_overflow else ()
-            cause = RefusalCause((self.revocation or text)[:TEXT_MAX], entry=entry, kind=kind or msgspec.UNSET)
+            detail = (self.revocation or text)[:TEXT_MAX]
+            cause = RefusalCause(detail, entry, kind=kind or msgspec.UNSET, peer_cause=peer_cause or msgspec.UNSET)
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 
     def destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
@@ -73,7 +76,7 @@ class LocalRejections:
             reason = Refusal(
                 "token", "", f"Requests to {destination} at {gateway} need a token, and {reply.message}."
             )
-        cause = RefusalCause(entry=reply.entry, kind=reply.refusal_kind or msgspec.UNSET)
+        cause = RefusalCause(entry=reply.entry, kind=reply.refusal_kind)
         self._add(gateway, destination, "http", reason, cause, now)
 
     def _add(

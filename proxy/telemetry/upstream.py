@@ -68,12 +68,18 @@ class UpstreamTelemetry:
         if spec is not None:
             self.stats = self._metrics.pair("outbound", me.service if me else "", spec.destination or self._name)
 
-    def connection_refused(self, cause: str, text: str, kind: str = "") -> None:
-        """Count and log a client's connection that no instance accepted. ``kind``: a `RefusalKind`."""
+    def connection_refused(self, cause: str, text: str, kind: str = "", peer_cause: str = "") -> None:
+        """Count and log a client's connection that no instance accepted. ``RefusalCause`` describes the last two."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
         self._connection_failures.add(
-            cause, observations.CONNECTION, text, self.stats.total, time.time(), refusal_kind=kind
+            cause,
+            observations.CONNECTION,
+            text,
+            self.stats.total,
+            time.time(),
+            refusal_kind=kind,
+            peer_cause=peer_cause,
         )
 
     def connection_failed(self, ending: Ending, key: Key, instance_name: str, client: str) -> bool:
@@ -199,14 +205,23 @@ class UpstreamTelemetry:
         )
         return self._remote_counts
 
-    def not_forwarded(self, text: str, routed_to: str = "", *, is_overflow: bool = False, kind: str = "") -> None:
+    def not_forwarded(
+        self, text: str, routed_to: str = "", *, is_overflow: bool = False, kind: str = "", peer_cause: str = ""
+    ) -> None:
         """Count a call that was not forwarded, for the mesh's topology. ``routed_to``: its route's service.
 
         ``is_overflow``: a circuit breaker rejected it.
         """
         if self._own_config is not None and self._spec is not None and not self._spec.loopback_port:
             self.refusals.add(
-                self._own_config, self._spec, routed_to, text, time.time(), is_overflow=is_overflow, kind=kind
+                self._own_config,
+                self._spec,
+                routed_to,
+                text,
+                time.time(),
+                is_overflow=is_overflow,
+                kind=kind,
+                peer_cause=peer_cause,
             )
 
     def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:

@@ -73,6 +73,7 @@ class TrafficReports:
             call_outcomes=True,
             figures=True,
             tcp_bytes=True,
+            peer_causes=True,
         )
 
     def watch(self, watch: Watch) -> None:

@@ -779,6 +779,7 @@ class FailureStreak(TypedDict):
     Port: NotRequired[str]
     IsUnusual: NotRequired[bool]
     RefusalKind: NotRequired[str]
+    PeerCause: NotRequired[str]
 
 
 class Fault(TypedDict):
@@ -996,6 +997,7 @@ class InstanceProbe(TypedDict):
     Text: str
     Address: str
     PathProblem: NotRequired[str]
+    PeerCause: NotRequired[str]
     Instance: str
     Node: str
 
@@ -1749,6 +1751,7 @@ class RefusalCause(TypedDict):
     Entry: list[str]
     Port: NotRequired[str]
     Kind: NotRequired[str]
+    PeerCause: NotRequired[str]
 
 
 class RejectedCaller(TypedDict):

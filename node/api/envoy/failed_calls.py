@@ -20,7 +20,7 @@ from proxy.telemetry.upstream import POOLED_S
 from raftstate.model.proxy import observations
 from raftstate.model.proxy.observations import FailureStreak
 from raftstate.model.proxy.sidecar import SidecarUpstream
-from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
+from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR, RefusalKind
 from raftstate.model.values.grpc import FAILED_GRPC_NAMES, is_server_error, status_name
 
 METADATA_KEY = "lictor.failed_calls"
@@ -103,6 +103,8 @@ class _Failure(NamedTuple):
     origin: str
     message: str
     status: int = 0
+    kind: str = ""
+    """A `RefusalKind`, if one applies."""
 
 
 @dataclass
@@ -119,6 +121,7 @@ class _UpstreamCalls:
             self.count,
             now,
             failure.status,
+            refusal_kind=failure.kind,
             endpoint_regressed=failure.reason in _SUSPICIOUS,
         )
 
@@ -180,7 +183,8 @@ def _is_significant(streak: FailureStreak) -> bool:
 def _flagged_failure(flags: Any, status: int) -> _Failure | None:
     for name, (reason, message) in _RESPONSE_FLAGS.items():
         if getattr(flags, name):
-            return _Failure(reason.code, reason.origin, message, status)
+            kind = RefusalKind.UNHEALTHY.value if name == "no_healthy_upstream" else ""
+            return _Failure(reason.code, reason.origin, message, status, kind)
     return None
 
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from node.observability.traffic.older import Entries
 from node.observability.traffic.snapshot import ProxyState, Traffic
+from raftstate.entries.affected import Entries
 from raftstate.entries.certificate_status import CertificateStatus
 from raftstate.entries.gateway_routes import ROUTE_KINDS, ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.entries.gateway_status import KINDS_WITH_STATUS, status

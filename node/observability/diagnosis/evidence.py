@@ -27,11 +27,11 @@ from node.observability.diagnosis.instances import InstanceStatus, instance_stat
 from node.observability.diagnosis.routing import Routing
 from node.observability.diagnosis.stages import Stage
 from node.observability.liveness.verdict import Verdict, failed_nodes
-from node.observability.traffic.older import Entries
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import Egress, ProxyState, Traffic
 from proxy.authz import Policy, compile_policy
 from proxy.message.local_reply import APP
+from raftstate.entries.affected import Entries
 from raftstate.entries.certificate_status import CertificateStatus
 from raftstate.entries.port_uses import PortNames, PortUse, port_uses
 from raftstate.model.proxy.observations import (

@@ -43,7 +43,7 @@ from node.observability.diagnosis.why import (
     objects_on,
     reason_for,
 )
-from node.observability.traffic.older import Entries
+from raftstate.entries.affected import Entries
 from raftstate.entries.certificate_status import CertificateStatus, referenced_certificates
 from raftstate.entries.ingress_paths import IngressPath
 from raftstate.entries.kinds.http_route import HTTP_ROUTE

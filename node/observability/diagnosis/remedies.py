@@ -7,8 +7,7 @@ from collections.abc import Iterable
 from node.observability.diagnosis.cases import Case, Remedy
 from node.observability.diagnosis.evidence import Decision, Evidence
 from node.observability.diagnosis.instances import InstanceStatus
-from node.observability.traffic import older
-from raftstate.model.proxy.traffic import RefusalKind
+from raftstate.model.proxy.traffic import PeerCause, RefusalKind
 from raftstate.model.rows.intention import peer_reference
 from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name
 from raftstate.model.values.identity import Identity
@@ -56,16 +55,16 @@ def how_to_allow(source: str, destination: str, decision: Decision | None, port:
     return Remedy(Case.EXACT if is_exact else Case.USUAL)
 
 
-def stated_decision(source: str, service: str, error: str) -> Decision | None:
-    """Return the decision that a sidecar in another cluster states in a denial, if it affects the remedy."""
-    if older.is_denial_by_ports(error):
+def stated_decision(peer_cause: str) -> Decision | None:
+    """Return the decision for the `PeerCause` of a sidecar in another cluster, if it affects the remedy."""
+    if peer_cause == PeerCause.PORTS:
         return Decision.PER_PORT
-    return Decision.DENIED_EXACTLY if older.is_exact_denial(error, source, service) else None
+    return Decision.DENIED_EXACTLY if peer_cause == PeerCause.EXACT_INTENTION else None
 
 
-def stated_cause(source: str, service: str, kind: str, error: str) -> Remedy:
-    """Return the remedy for the `RefusalKind` that a caller's proxy reports with an error."""
+def stated_cause(source: str, service: str, kind: str, peer_cause: str) -> Remedy:
+    """Return the remedy for the `RefusalKind` and the `PeerCause` that a caller's proxy reports."""
     if kind != RefusalKind.DENIED:
         return Remedy(Case.of(kind))
-    decision = Decision.PER_PORT if older.is_denial_by_ports(error) else None
+    decision = Decision.PER_PORT if peer_cause == PeerCause.PORTS else None
     return how_to_allow(source, service, decision)

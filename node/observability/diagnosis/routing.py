@@ -8,8 +8,8 @@ from typing import Any
 
 from node.observability.diagnosis.declared import Key, parents_of, services_of
 from node.observability.diagnosis.findings import Reason
-from node.observability.traffic.older import Entries
 from proxy.message.local_reply import APP, AUTH_UNAVAILABLE, MALFORMED, UPSTREAM_FAILED
+from raftstate.entries.affected import Entries
 from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.kinds.request_limits import REQUEST_LIMITS
 from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER, remote_references

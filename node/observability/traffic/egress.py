@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from node.observability.traffic.older import Entries
 from node.observability.traffic.simulate import ALLOWED, BLOCKED, DEPENDS, Effect
 from proxy.authz import Policy
 from proxy.config.destinations import Destinations
+from raftstate.entries.affected import Entries
 from raftstate.entries.destination import stored_destination
 from raftstate.entries.kinds.mesh import MESH, is_mesh_only
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS

@@ -100,7 +100,9 @@ class FailureStreak(Wire, frozen=True):
     is_unusual: bool | UnsetType = UNSET
     """Whether the failures follow too many successes to be chance. Sent like ``port``."""
     refusal_kind: str | UnsetType = UNSET
-    """The `raftstate.model.proxy.traffic.RefusalKind` of the last failure, if one applies. Sent like ``port``."""
+    """The `raftstate.model.proxy.traffic.RefusalKind` of the last failure, as in ``RefusalCause.kind``."""
+    peer_cause: str | UnsetType = UNSET
+    """The `raftstate.model.proxy.traffic.PeerCause` of the last failure, as in ``RefusalCause.peer_cause``."""
 
     @property
     def key(self) -> tuple[object, ...]:

@@ -149,7 +149,7 @@ async def test_a_call_that_an_app_never_answers_fails_when_its_caller_gives_up(m
         await hang_up(writer)
         await eventually(lambda: [one.errors for one in server.sidecar.report().traffic] == [1])  # noqa: B023
         (seen,) = server.sidecar.report().traffic
-        assert (seen.calls, seen.failed_by) == (1, "backend-1 gave no whole answer")
+        assert (seen.calls, seen.failed_by) == (1, "backend-1 did not complete its response")
         assert seen.failure_reason == "abandoned"
         ends.set()
         await eventually(lambda: not server.sidecar.live_calls())  # noqa: B023

@@ -22,7 +22,6 @@ from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Fi
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, duration, one_line, rule
 from node.observability.diagnosis.rules.down_reports import as_reported
 from node.observability.liveness.verdict import NodeState
-from node.observability.traffic import older
 from raftstate.model.rows import peering
 from raftstate.model.rows.catalog import NODE_WARNING, SERF_HEALTH
 from raftstate.model.rows.cluster_keys import DONE
@@ -326,8 +325,7 @@ def links(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _link_error(link: LinkStatus) -> Case:
-    reason = link.get("LastErrorReason")
-    return Case.of(older.link_reason(link["LastError"]) if reason is None else reason)
+    return Case.of(link.get("LastErrorReason", ""))
 
 
 def _link_case(link: LinkStatus) -> Case:

@@ -150,7 +150,7 @@ def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
         return None
     # Datacenters share their intentions, but peers do not.
     row = None if peer_of(cluster) else evidence.policy.decide(Identity(service=source), name, "").intention
-    decision = stated_decision(source, name, streak.sample)
+    decision = stated_decision(streak.peer_cause or "")
     is_exact = row is not None and (row.source_name, row.destination_name, row.action) == (source, name, DENY)
     if decision is None and is_exact:
         decision = Decision.DENIED_EXACTLY
@@ -320,7 +320,7 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
     if is_malformed or streak.origin == HANDSHAKE:
         return codes.HANDSHAKES_FAIL, {"case": Case.of(reason)}
     if destination:
-        remedy = stated_cause(streak.source, destination, streak.refusal_kind or "", streak.sample)
+        remedy = stated_cause(streak.source, destination, streak.refusal_kind or "", streak.peer_cause or "")
         return codes.CALLS_FAIL, {"case": remedy}
     return codes.UNROUTED_CALLS_FAIL, {}
 

@@ -10,14 +10,16 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from node.observability.traffic import older
 from proxy.config.configuration import Configuration
-from proxy.control.traffic_reports import TrafficReports, _compatible, _compatible_observations
+from proxy.control.older_agents import compatible_counts, compatible_observations, compatible_probes
+from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.external import STATES_MAX, ExternalState
 from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
 from raftstate.model.proxy.route_traffic import RouteCounts
-from raftstate.model.proxy.sidecar import SidecarAck, Watch
+from raftstate.model.proxy.sidecar import ProbeReport, ProbeResult, SidecarAck, Watch
 from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, RefusalCause, SidecarTraffic, Tap, TappedCall
 from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
@@ -77,7 +79,7 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
 def test_fields_that_older_agents_reject_are_sent_only_on_request() -> None:
     class Failing(Counted):
         def traffic(self) -> list[CallerCounts]:
-            text, code = "api-1 answered 500", "server-error"
+            text, code = "api-1 responded with 500", "server-error"
             return [CallerCounts("web", calls=1, errors=1, last_error=7.0, failed_by=text, failure_reason=code)]
 
     reports = TrafficReports(Failing(), 5.0)
@@ -274,10 +276,39 @@ def test_an_agent_of_release_0_5_gets_none_of_the_newer_fields(is_current: bool)
         FailureStreak("abandoned", port="admin", is_unusual=True, refusal_kind="denied"),
         FailureStreak("stalled"),
     )
-    sent = to_json([_compatible(counts, watch), _compatible_observations(ProxyObservations(streaks), watch)])
+    sent = to_json([compatible_counts(counts, watch), compatible_observations(ProxyObservations(streaks), watch)])
     assert b"abandoned" in sent
     for word in (b"Port", b"Kind", b"IsUnusual", b"stalled"):
         assert (word in sent) == is_current
+
+
+@pytest.mark.parametrize("is_current", [False, True])
+def test_an_agent_of_release_0_10_gets_no_peer_cause(is_current: bool) -> None:
+    watch = Watch(1.0, details=True, reason_codes=True, call_outcomes=True, peer_causes=is_current)
+    parts = (
+        compatible_counts(CallerCounts("web", refusal_cause=RefusalCause(peer_cause="injected")), watch),
+        compatible_observations(ProxyObservations((FailureStreak("exhausted", peer_cause="ports"),)), watch),
+        compatible_probes(ProbeReport("1", (ProbeResult("denied", peer_cause="ports"),)), watch),
+    )
+    assert [b"PeerCause" in to_json(part) for part in parts] == [is_current] * 3
+
+
+@pytest.mark.parametrize(
+    ("reason", "today", "earlier"),
+    [
+        ("abandoned", "did not complete its response", "gave no whole answer"),
+        ("connect-failed", "did not accept the connection: refused", "took no connection: refused"),
+        ("grpc-error", "responded with the gRPC status INTERNAL", "answered with the gRPC status INTERNAL"),
+        ("injected-fault", "responded with 503 on purpose", "answered 503 on purpose"),
+        ("invalid-response", "sent an invalid response", "gave no usable answer"),
+        ("no-response", "did not respond in time", "did not answer in time"),
+    ],
+)
+def test_an_agent_of_release_0_3_gets_the_words_that_it_parses(reason: str, today: str, earlier: str) -> None:
+    counts = CallerCounts("web", failed_by=f"api-1 {today}", failure_reason=reason)
+    sent = compatible_counts(counts, Watch(1.0, details=True)).failed_by
+    assert sent == f"api-1 {earlier}"
+    assert older.failure_text(sent) == older.failure_text(counts.failed_by) == counts.failed_by
 
 
 def test_fine_latencies_and_breakdowns_go_only_to_an_agent_that_asks_for_them() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Verdict
+from node.observability.traffic import older
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
@@ -69,7 +70,8 @@ def test_one_stopped_member_is_not_an_outage_of_its_service() -> None:
     ],
 )
 def test_the_advice_for_a_port_in_another_datacenter_opens_no_other(error: str, advice: str) -> None:
-    far = InstanceStatus("far-1", "n2", cluster="dc2", probe=ProbeResult("denied", error, "10.0.0.2:20000"))
+    probe = older.completed_probe(ProbeResult("denied", error, "10.0.0.2:20000"))
+    far = InstanceStatus("far-1", "n2", cluster="dc2", probe=probe)
     assert advice in explain(Path("web", "far@dc2", callers=(WEB,), callees=(far,), requested_port="http")).remedy
 
 
