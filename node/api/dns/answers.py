@@ -247,9 +247,11 @@ class Zone:
     async def _find_instances(self, directory: Directory, name: DnsName, service: str) -> Instances:
         if name.lookup in GATEWAY_LOOKUPS:
             return await directory.gateways(service, GATEWAY_LOOKUPS[name.lookup])
-        instances = await directory.instances(service, name.tag, connect=name.lookup == CONNECT)
-        if not instances and name.tag_may_be_protocol:  # no instance is tagged "udp"
-            instances = await directory.instances(service, "", connect=name.lookup == CONNECT)
+        connect = name.lookup == CONNECT
+        instances = await directory.instances(service, name.tag, connect=connect)
+        is_fallback = not instances and name.tag_may_be_protocol
+        if is_fallback and name.tag not in await directory.tags(service, connect=connect):
+            instances = await directory.instances(service, "", connect=connect)
         return instances.on_port(name.port) if name.port else instances
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:

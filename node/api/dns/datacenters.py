@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from node.api.dns.directory import Directory
 from node.api.dns.dual_stack import wan_tags
-from node.api.dns.instances import Instances, remote_instances
+from node.api.dns.instances import Instances, remote_instances, tags_of
 from node.api.dns.response_cache import always_stale, depend_on
 from node.backend.acl.readable import can_read_imports
 from node.backend.acl.tokens import AccessControl, using_token
@@ -168,6 +168,15 @@ class _FederatedDirectory:
 
         return await asyncio.shield(shared.memo(key, result, start))
 
+    async def tags(self, service: str, *, connect: bool) -> frozenset[str]:
+        result = await self.read("health.connect" if connect else "health.service", {"service": service})
+        key = self._datacenter, service, "tags", connect
+
+        def start() -> asyncio.Future[frozenset[str]]:
+            return subtask(tags_of(result.decode(list[InstanceHealth])))
+
+        return await asyncio.shield(self._shared.memo(key, result, start))
+
     async def mesh_name(self, service: str) -> str:
         result = await self.read("catalog.virtual_addresses")
 
@@ -256,6 +265,10 @@ class _ConsulDirectory:
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         return await self._instances("connect" if connect else "service", service, tag)
+
+    async def tags(self, service: str, *, connect: bool) -> frozenset[str]:
+        kind = "connect" if connect else "service"
+        return await tags_of(await self._consul.instances(self._datacenter, service, self._shared.token, kind=kind))
 
     async def gateways(self, service: str, kinds: tuple[str, ...]) -> Instances:
         if KIND_INGRESS_GATEWAY not in kinds:

@@ -50,6 +50,8 @@ class Directory(Protocol):
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances: ...
 
+    async def tags(self, service: str, *, connect: bool) -> frozenset[str]: ...
+
     async def mesh_name(self, service: str) -> str: ...
 
     async def gateways(self, service: str, kinds: tuple[str, ...]) -> Instances: ...
@@ -186,6 +188,18 @@ class ViewDirectory:
         hidden = _health(view.rows[next(iter(found))]) if found and not shown else None
         self._record("service", service, _unreadable(hidden, authorizer) if hidden else None)
         return shown
+
+    async def tags(self, service: str, *, connect: bool) -> frozenset[str]:
+        """Return the tags of all visible instances, whatever their health, in lower case."""
+        view = await self._view("health.connect" if connect else "health.service", service=service)
+        visible = _visible_to(await self._authorizer())
+        by_row = await view.mapped_in_turns("dns tags", lambda _, row: _health(row).service.tags)
+
+        def collect() -> frozenset[str]:
+            shown = (tags for key, tags in by_row.items() if tags and (visible is None or visible(view.rows[key])))
+            return frozenset(tag.lower() for tags in shown for tag in tags)
+
+        return view.memo("all dns tags", collect) if visible is None else collect()
 
     async def virtual_address(self, service: str) -> str:
         """Return the virtual IPv4 address of a service, or of ``PORT.SERVICE``, in lower case; empty for none."""

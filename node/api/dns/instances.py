@@ -105,6 +105,14 @@ def target_of(
     )
 
 
+async def tags_of(rows: Iterable[InstanceHealth]) -> frozenset[str]:
+    """Return the tags of these instances, in lower case."""
+    tags: set[str] = set()
+    async for batch in batches(list(rows)):
+        tags.update(tag.lower() for row in batch for tag in row.service.tags)
+    return frozenset(tags)
+
+
 def address_name(address: Address, datacenter: str) -> bytes:
     """Return the labels of the SRV target that encodes an address."""
     return _labels(f"{address.data.hex()}.addr.{datacenter}")

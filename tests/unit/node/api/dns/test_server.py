@@ -178,6 +178,24 @@ async def test_prepared_queries(tmp_path: Path) -> None:
         assert not DNSRecord.parse(refused).rr
 
 
+@pytest.mark.parametrize("lookup", ["service", "connect"])
+@pytest.mark.parametrize("status", ["critical", "warning"])
+async def test_a_failed_udp_instance_is_not_replaced_by_others(tmp_path: Path, lookup: str, status: str) -> None:
+    name = f"_sip._udp.{lookup}.consul"
+    async with resolving(tmp_path, DnsSettings(only_passing=True)) as (node, dns):
+        for tag, address in (("UDP", "10.0.0.1"), ("tls", "10.0.0.2")):
+            body = {"Name": "sip", "ID": tag, "Tags": [tag], "Address": address, "Port": 5060}
+            body |= {"Connect": {"Native": True}, "Check": {"TTL": "1h", "Status": "passing"}}
+            await node.put("/v1/agent/service/register", body)
+        await settle(node, dns, f"sip.{lookup}.consul", 2)
+        assert values(await ask(dns, name)) == ["10.0.0.1"]
+        await node.put("/v1/agent/check/update/service:UDP", {"Status": status})
+        await settle(node, dns, f"sip.{lookup}.consul", 1)
+        assert (await ask(dns, name, "SRV")).header.rcode == RCODE.NXDOMAIN
+        await node.put("/v1/agent/service/deregister/UDP")
+        assert values(await settle(node, dns, name, 1)) == ["10.0.0.2"]
+
+
 async def test_large_responses_are_truncated_on_udp_and_complete_on_tcp(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         for number in range(60):
