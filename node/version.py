@@ -7,6 +7,8 @@ LICTOR_VERSION = "0.11.0"
 CONSUL_VERSION = "1.20.0"
 CONSUL_BUILD_DATE = "2025-01-01T00:00:00Z"
 """The Consul version whose API and CLI Lictor implements; clients use it to detect features."""
+RAFT_PROTOCOL = "3"
+"""The version of Raft that Consul reports; clients only print it."""
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
 """The versions of Envoy that agents can configure, the tested one first. Nomad uses the first."""
 ENVOY_VERSION_MIN = (1, 39, 1)

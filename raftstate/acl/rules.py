@@ -64,6 +64,15 @@ def parse_rules(text: str, *, new: bool = False) -> tuple[Rule, ...]:
     return rules
 
 
+def problem_of(text: str) -> str:
+    """Return why a policy's rules are invalid; empty if they are valid."""
+    try:
+        parse_rules(text)
+    except BadRules as error:
+        return str(error)
+    return ""
+
+
 def access_keyword(access: int) -> str:
     """Return the policy language's keyword for an access level."""
     return _KEYWORDS[access]
@@ -77,7 +86,8 @@ def _rules(text: str, *, new: bool) -> Iterator[Rule]:
         if resource in SINGLETON_RESOURCES:
             if labels or not isinstance(value, str):
                 raise BadRules(f'{resource}: write {resource} = "read", "write" or "deny"')
-            yield Rule(resource, "", False, _access(resource, "", value))
+            if value:  # as in Consul, an empty level is no rule
+                yield Rule(resource, "", False, _access(resource, "", value))
         elif kind in NAMED_RESOURCES:
             if len(labels) != 1 or not isinstance(value, list):
                 raise BadRules(f'{resource}: write {resource} "NAME" {{ policy = "read" }}')
@@ -104,7 +114,7 @@ def _named_rule(resource: str, kind: str, name: str, prefix: bool, body: list[An
         if field == "policy":
             access = _access(kind, where, value)
         else:
-            intentions = _access(INTENTION, where, value)
+            intentions = _access(INTENTION, where, value) if value else None
     if access is None and intentions is None:
         raise BadRules(f"{where}: policy is missing")
     return Rule(kind, name, prefix, access, intentions)

@@ -32,7 +32,9 @@ def _grant_all(access: str, singletons: Iterable[str]) -> str:
 
 
 MANAGEMENT_RULES = _grant_all("write", SINGLETON_RESOURCES)
-READ_ONLY_RULES = _grant_all("read", [name for name in SINGLETON_RESOURCES if name != "acl"])
+READ_ONLY_RULES = _grant_all("read", SINGLETON_RESOURCES)
+FORMER_READ_ONLY_RULES = _grant_all("read", [name for name in SINGLETON_RESOURCES if name != "acl"])
+"""Without the new default ``read-only-reads-acls``."""
 
 
 def service_rules(service: str) -> str:

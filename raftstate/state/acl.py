@@ -10,9 +10,11 @@ import re
 
 import msgspec
 
-from raftstate.acl.templates import MANAGEMENT_RULES, READ_ONLY_RULES, BadTemplate, rules_of
+from raftstate.acl.templates import FORMER_READ_ONLY_RULES, MANAGEMENT_RULES, READ_ONLY_RULES, BadTemplate, rules_of
 from raftstate.model.rows.acl import (
     ANONYMOUS_ID,
+    BUILTIN_NAMES,
+    BUILTIN_PREFIX,
     MANAGEMENT_ID,
     READ_ONLY_ID,
     Bootstrap,
@@ -21,6 +23,7 @@ from raftstate.model.rows.acl import (
     TemplatedPolicy,
     Token,
 )
+from raftstate.model.rows.new_defaults import READ_ONLY_READS_ACLS, choices
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import (
     BootstrapACL,
@@ -31,15 +34,18 @@ from raftstate.state.commands import (
     UpsertRole,
     UpsertToken,
 )
+from raftstate.state.levels import has_default
 from raftstate.state.names import require_description, require_name, require_service_name
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
+from raftstate.state.replication_tables import replication_state
 from raftstate.state.result import ReadResult, scan_of
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
+from raftstate.state.stored_names import NEW_DEFAULTS_KEY
 from raftstate.state.table import in_order
 
 _SHA256 = re.compile("[0-9a-f]{64}")
-_POLICY_NAME = re.compile("[A-Za-z0-9_-]{1,128}")
+_POLICY_NAME = re.compile("(?=.{1,128}$)[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?")
 _ROLE_NAME = re.compile("[A-Za-z0-9_-]{1,256}")
 DESCRIPTION_MAX = 4096
 RULES_BYTES_MAX = 64 * 1024
@@ -48,12 +54,17 @@ LINKS_MAX = 256
 """The maximum length of each list of policies, roles or identities in a token or role."""
 
 BUILTIN_POLICIES = {
-    id: Policy(id, name, f"Builtin policy that grants {what}", rules, create_index=1, modify_index=1)
-    for id, name, what, rules in (
-        (MANAGEMENT_ID, "global-management", "everything", MANAGEMENT_RULES),
-        (READ_ONLY_ID, "builtin/global-read-only", "every read but those of access control itself", READ_ONLY_RULES),
+    id: Policy(id, BUILTIN_NAMES[id], f"Builtin policy that grants {what}", rules, create_index=1, modify_index=1)
+    for id, what, rules in (
+        (MANAGEMENT_ID, "everything", MANAGEMENT_RULES),
+        (READ_ONLY_ID, "every read", READ_ONLY_RULES),
     )
 }
+_FORMER_READ_ONLY = msgspec.structs.replace(
+    BUILTIN_POLICIES[READ_ONLY_ID],
+    description="Builtin policy that grants every read but those of access control itself",
+    rules=FORMER_READ_ONLY_RULES,
+)
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
 ACL = ("acl",)
 """The watch key that every ACL change triggers.
@@ -61,6 +72,8 @@ ACL = ("acl",)
 A watcher of one token watches only that token's rows (`linked_watch_keys`), so that an agent with many cached tokens
 does not refetch them all whenever one is created.
 """
+RULES_KEYS = (ACL, NEW_DEFAULTS_KEY)
+"""The watch keys on which the rules of policies depend."""
 
 
 def upsert(step: Step, command: UpsertToken) -> bool:
@@ -153,8 +166,12 @@ def upsert_policy(step: Step, command: UpsertPolicy) -> bool:
         raise Refused(INVALID, f"Changing the builtin policy {BUILTIN_POLICIES[policy.id].name} is not permitted")
     if not _POLICY_NAME.fullmatch(policy.name):
         raise Refused(
-            INVALID, f"Name {policy.name[:80]!r} is invalid: use 1 to 128 letters, digits, hyphens and underscores"
+            INVALID,
+            f"Name {policy.name[:80]!r} is invalid: use 1 to 128 letters, digits, hyphens and underscores, and at "
+            "most one slash after the first character",
         )
+    if policy.name.startswith(BUILTIN_PREFIX):
+        raise Refused(INVALID, f"Name {policy.name!r} is invalid: the prefix {BUILTIN_PREFIX} is reserved")
     require_description(policy.description, "Description", DESCRIPTION_MAX)
     if len(policy.rules.encode()) > RULES_BYTES_MAX:
         raise Refused(INVALID, f"Rules are longer than {RULES_BYTES_MAX} bytes: use several policies")
@@ -233,11 +250,25 @@ def _check_count(what: str, links: tuple[object, ...]) -> None:
 
 def policy_of(store: Store, policy_id: str) -> Policy | None:
     """Return a policy by id, builtin or stored."""
+    if policy_id == READ_ONLY_ID and not _read_only_reads_acls(store):
+        return _FORMER_READ_ONLY
     return BUILTIN_POLICIES.get(policy_id) or store.acl_policies.rows.get(policy_id)
 
 
+def _read_only_reads_acls(store: Store) -> bool:
+    """A new secondary datacenter may hold the tokens of an upgraded primary, so it follows only the shared entry."""
+    if replication_state(store) is None:
+        return has_default(store, READ_ONLY_READS_ACLS)
+    mesh = store.config_entries.rows.get(("mesh", "mesh"))
+    return mesh is not None and choices(mesh.entry).get(READ_ONLY_READS_ACLS.name, False)
+
+
+def _builtin_policies(store: Store) -> list[Policy]:
+    return [row for id in BUILTIN_POLICIES if (row := policy_of(store, id)) is not None]
+
+
 def _policy_by_name(store: Store, name: str) -> Policy | None:
-    for policy in BUILTIN_POLICIES.values():
+    for policy in _builtin_policies(store):
         if policy.name == name:
             return policy
     return store.acl_policies.by_name.get(name)
@@ -259,12 +290,14 @@ def token(store: Store, accessor_id: str = "", secret_hash: str = "") -> ReadRes
 
 def linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
     """Return the watch keys of the roles and policies that a token links to, including deleted ones."""
-    keys = [("acl-policy", policy_id) for policy_id in row.policies]
+    keys: list[WatchKey] = [("acl-policy", policy_id) for policy_id in row.policies]
     for role_id in row.roles:
         keys.append(("acl-role", role_id))
         role = store.acl_roles.rows.get(role_id)
         if role is not None:
             keys.extend(("acl-policy", policy_id) for policy_id in role.policies)
+    if ("acl-policy", READ_ONLY_ID) in keys:
+        keys.append(NEW_DEFAULTS_KEY)
     return list(dict.fromkeys(keys))
 
 
@@ -282,13 +315,13 @@ def list_redacted(store: Store) -> ReadResult:
 
 def policy(store: Store, id: str = "", name: str = "") -> ReadResult:
     """A policy by id or name, or None."""
-    return store.result(policy_of(store, id) if id else _policy_by_name(store, name), ACL)
+    return store.result(policy_of(store, id) if id else _policy_by_name(store, name), *RULES_KEYS)
 
 
 def policies(store: Store) -> ReadResult:
     """All policies by name, including the built-in ones."""
-    rows = [*BUILTIN_POLICIES.values(), *store.acl_policies.rows.values()]
-    return store.result(sorted(rows, key=lambda row: row.name), ACL)
+    rows = [*_builtin_policies(store), *store.acl_policies.rows.values()]
+    return store.result(sorted(rows, key=lambda row: row.name), *RULES_KEYS)
 
 
 def role(store: Store, id: str = "", name: str = "") -> ReadResult:

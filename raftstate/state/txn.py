@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.rows.kv import KVEntry
+from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
 from raftstate.state import catalog, kv
 from raftstate.state.commands import (
     TXN_OPERATIONS_MAX,
@@ -101,7 +101,7 @@ def _run_kv(step: Step, op: TxnKV) -> Results:
                 raise ConditionFailed(f'failed to delete key "{key}", index is stale')
             return []
         case "delete-tree":
-            kv.kv_delete_tree(step, KVDeleteTree(key))
+            kv.kv_delete_tree(step, KVDeleteTree(key, RESERVED_PREFIX if RESERVED_PREFIX.startswith(key) else ""))
             return []
         case "get-tree":
             return [_kv_result(rows[subkey], with_value=True) for subkey in step.store.kv.order.with_prefix(key)]

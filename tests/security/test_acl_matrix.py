@@ -92,6 +92,7 @@ ELSEWHERE = {
     "PUT /v1/mesh/verdicts",  # in test_access_hidden
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
+    "GET /v1/agent/version",  # in acl/test_as_consul
 }  # fmt: skip
 """Refused or shown part by part: tried in test_acl_api, test_gateways, test_prepared_queries, test_mesh and
 test_dashboard."""

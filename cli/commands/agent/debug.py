@@ -179,6 +179,8 @@ def debug(args: Args) -> int:
         raise UsageError("lictor debug: -interval must be at least 1s")
     api.require_own_datacenter()
     version = api.agent.version().fetch()
+    if version.get("Lictor") == "":
+        api.agent.info().fetch()  # fails with the permission that the token lacks
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ")
     output = args.text("output") or f"lictor-debug-{stamp}"
     archive = Archive(_archive_path(output))

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from cli.commands.upgrade.read_only_tokens import holders_of_read_only_policy
 from cli.commands.upgrade.rules import Rule
 
-RULES: tuple[Rule, ...] = ()
+RULES: tuple[Rule, ...] = (holders_of_read_only_policy,)
 
-NOTES: tuple[str, ...] = ()
+NOTES: tuple[str, ...] = (
+    "A DNS query for _NAME._udp gets no answer if all instances tagged udp fail, instead of the other instances.",
+    "agent/checks lists a service's checks for a token with service:read, even without node:read.",
+)

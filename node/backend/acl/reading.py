@@ -26,6 +26,7 @@ from raftstate.entries import BadEntry, compile_plan
 from raftstate.model.proxy.plan import Plan
 from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.kv import group_keys
+from raftstate.state.dependencies import DEPENDS_ON
 
 
 class Reader:
@@ -135,7 +136,8 @@ class FilteredBackend:
         if wait_s or isinstance(result.raw, PagedRows):
             await self._reader.refresh()
         if name == "discovery.chain":
-            return result.with_value(await self._plan(mode, **params), filtered=False)
+            own_params = {key: value for key, value in params.items() if key != DEPENDS_ON}
+            return result.with_value(await self._plan(mode, **own_params), filtered=False)
         value, filtered = await self._reader.filter_result(name, params, result.raw)
         if "tags" in params and not filtered:
             params_without_tags = {key: value for key, value in params.items() if key != "tags"}

@@ -14,7 +14,8 @@ from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_intentions, che
 from raftstate.entries.entry_limits import too_costly_to_compile
 from raftstate.entries.kinds.request_tests import REQUEST_TESTS, with_absolute_until
 
-_INDEXES = ("CreateIndex", "ModifyIndex")
+_READ_ONLY_FIELDS = ("CreateIndex", "ModifyIndex", "Hash")
+"""Clients send these back as they have read them, from Lictor or Consul."""
 
 
 def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
@@ -28,7 +29,8 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
         raise ValueError("Payload does not contain a Kind key at the top level")
     if not name and kind in KINDS:
         name = KINDS[kind].only_name
-    entry = {key: value for key, value in body.items() if key.lower() not in ("kind", "name") and key not in _INDEXES}
+    fields = (key for key in body if key.lower() not in ("kind", "name") and key not in _READ_ONLY_FIELDS)
+    entry = {key: body[key] for key in fields}
     if kind == INTENTIONS:
         entry, permissions = check_intentions(name, entry)
         for at, permission in () if too_costly_to_compile(entry) else permissions:

@@ -33,12 +33,12 @@ from raftstate.model.values.placeholders import BadPlaceholder, fill
 
 _IDENTITY = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _ROLE = re.compile(r"[A-Za-z0-9_-]{1,256}")
-_POLICY = re.compile(r"[A-Za-z0-9_-]{1,128}(/[A-Za-z0-9_-]{1,128})?")
+_POLICY = re.compile(r"[A-Za-z0-9_-]{1,128}(/[A-Za-z0-9_-]{0,128})?")
 _NAMES = {
     SERVICE: (_IDENTITY, "lower-case letters, digits, '-' and '_'"),
     NODE: (_IDENTITY, "lower-case letters, digits, '-' and '_'"),
     ROLE: (_ROLE, "letters, digits, '-' and '_'"),
-    POLICY: (_POLICY, "letters, digits, '-' and '_'"),
+    POLICY: (_POLICY, "letters, digits, '-', '_' and one '/'"),
 }
 
 

@@ -153,8 +153,9 @@ class OperatorHandlers:
     async def _configuration(self, request: rpcs.GetRaftConfiguration) -> rpcs.RaftConfiguration:
         await self._replica.reads.barrier("consistent" if request.consistent else "default")
         members = ((member.id, member.address, member.voter) for member in self._replica.members())
-        servers = raft_servers(members, self._replica.leader, self._names())
-        return {"Servers": servers, "Index": self._replica.status().commit_index}
+        status = self._replica.status()
+        servers = raft_servers(members, self._replica.leader, self._names(), status.last_index, status.lag)
+        return {"Servers": servers, "Index": status.commit_index}
 
     async def _remove_peer(self, request: rpcs.RemovePeer) -> None:
         if not request.id and not request.address:

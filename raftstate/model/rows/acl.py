@@ -17,7 +17,12 @@ ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 """ID of the policy that grants everything (Consul's ``global-management``)."""
 READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
-"""ID of the policy that grants read access to everything except ACLs (``builtin/global-read-only``)."""
+"""ID of the policy that grants read access to everything (``builtin/global-read-only``)."""
+READ_ONLY_NAME = "builtin/global-read-only"
+BUILTIN_NAMES = {MANAGEMENT_ID: "global-management", READ_ONLY_ID: READ_ONLY_NAME}
+"""The names of the built-in policies, by ID."""
+BUILTIN_PREFIX = "builtin/"
+"""Only the names of built-in policies begin with this."""
 
 
 class ServiceIdentity(Wire, frozen=True):

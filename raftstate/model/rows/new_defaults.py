@@ -169,6 +169,22 @@ NAMES_IGNORE_CASE = NewDefault(
     effect="A service's defaults, router, splitter and resolver apply to every spelling of its name, and catalog "
     "writes find a node in any spelling. You can set it once the upgrade is finalized.",
 )
+REPLACE_SEPARATE_CHECKS = NewDefault(
+    "replace-separate-checks",
+    "?replace-existing-checks keeps a service's checks that were registered separately, so a check that a deployment "
+    "has dropped can keep the service out of discovery",
+    "docs/reference/http-api.md#services-and-health-checks",
+    since="0.11.0",
+    effect="`?replace-existing-checks` also removes the checks that were registered separately, as in Consul.",
+)
+READ_ONLY_READS_ACLS = NewDefault(
+    "read-only-reads-acls",
+    "the policy builtin/global-read-only lacks acl:read, so its tokens cannot list policies and tokens as they can "
+    "in Consul",
+    "docs/tasks/acl.md#built-in-policies",
+    since="0.11.0",
+    effect="`builtin/global-read-only` includes `acl:read`, as in Consul.",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -188,6 +204,8 @@ NEW_DEFAULTS = {
         HISTORY_NEEDS_WRITE,
         FILTER_ANY_ELEMENT,
         NAMES_IGNORE_CASE,
+        REPLACE_SEPARATE_CHECKS,
+        READ_ONLY_READS_ACLS,
     )
 }
 CREATED_BY_0_7 = (

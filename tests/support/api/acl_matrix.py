@@ -35,7 +35,6 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("GET /v1/exported-services", "", None, 'mesh = "read"'),
     ("GET /v1/imported-services", "", None, 'mesh = "read"'),
     ("GET /v1/agent/host", "", None, OP_R),
-    ("GET /v1/agent/version", "", None, AGENT_R),
     ("PUT /v1/agent/reload", "", None, AGENT_W),
     ("PUT /v1/agent/leave", "", None, AGENT_W),
     ("PUT /v1/agent/join/{address}", "/v1/agent/join/10.0.0.1", None, AGENT_W),

@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.api.http.requests.context import Context, LocalReads
-from node.backend.acl.readable import can_read_instance
 from node.backend.acl.reading import FilteredBackend, Reader
 from node.observability.traffic.view import MeshView
 from raftstate.model.rows.catalog import Check
@@ -40,7 +39,10 @@ class FilteredContext(Context):
 
 
 class _FilteredItems(Mapping[str, T]):
-    """The services or checks of this node that a token may read."""
+    """The services or checks of this node that a token may read.
+
+    Unlike in the catalog, a service and its checks need no ``node:read``.
+    """
 
     def __init__(self, items: Mapping[str, T], reader: Reader) -> None:
         self._all = items
@@ -48,9 +50,11 @@ class _FilteredItems(Mapping[str, T]):
 
     def _may_read(self, item: T) -> bool:
         row = item.row
-        if isinstance(row, Check):
-            return can_read_instance(self._reader.principal.authorizer, row.node, row.service_name)
-        return self._reader.can_read("service", row.service)
+        if not isinstance(row, Check):
+            return self._reader.can_read("service", row.service)
+        if row.service_name:
+            return self._reader.can_read("service", row.service_name)
+        return self._reader.can_read("node", row.node)
 
     def __getitem__(self, id: str) -> T:
         item = self._all[id]

@@ -15,10 +15,18 @@ from msgspec.structs import replace
 from node.api.http.endpoints.agent_stats import stats_of
 from node.api.http.endpoints.liveness import judged_members
 from node.api.http.reads.reading import filtered
-from node.api.http.requests.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_WRITE, Context, Routes, by_path
+from node.api.http.requests.context import (
+    AGENT_READ,
+    AGENT_WRITE,
+    FILTER,
+    OPERATOR_WRITE,
+    Context,
+    Routes,
+    by_path,
+)
 from node.api.http.requests.errors import HttpError, NotFound, NotSupported
 from node.api.http.requests.options import path_part, read_options
-from node.api.http.requests.permit import operates_host, require_permissions
+from node.api.http.requests.permit import may_read, operates_host, require_permissions
 from node.api.http.responses.agent import (
     ALIVE,
     FAILED,
@@ -208,16 +216,17 @@ async def host(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(body)
 
 
-@routes.add("GET", "/v1/agent/version", response=AgentVersion)
+@routes.add("GET", "/v1/agent/version", access=FILTER, response=AgentVersion)
 async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The version of the API and of Lictor."""
+    """The version of the API. That of Lictor is empty without ``agent:read``."""
+    is_shown = may_read(request, "agent", ctx.agent.options.node) or operates_host(request)
     return json_response(
         {
             "SHA": "lictor",
             "BuildDate": CONSUL_BUILD_DATE,
             "HumanVersion": CONSUL_VERSION,
             "FIPS": "",
-            "Lictor": ctx.options.lictor_version,
+            "Lictor": ctx.options.lictor_version if is_shown else "",
         },
     )
 

@@ -101,6 +101,6 @@ async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All checks in a state."""
     requested = request.match_info["state"]
-    if requested not in (*STATUSES, "any", "unknown"):
+    if requested not in (*STATUSES, "any", "unknown", "maintenance"):  # no check has the last two
         raise BadRequest(f"Invalid health state {requested!r}: use any, passing, warning, critical or unknown")
     return await _checks(ctx, request, "health.state", {"state": requested})

@@ -56,7 +56,8 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Read a key. ``?recurse`` returns all keys under a prefix, and ``?keys`` only their names."""
     key: str = request.match_info["key"]
     if "keys" in request.query:
-        params = {"prefix": key, "separator": request.query.get("separator", "")}
+        separator = request.query.get("separator", request.query.get("seperator", ""))  # Consul's first spelling
+        params = {"prefix": key, "separator": separator}
         result = await read(ctx, request, "kv.keys", params, rows=False)
         return await _listing(result, key, str, is_found=not key)
     if "recurse" in request.query:

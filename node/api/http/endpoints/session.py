@@ -96,7 +96,7 @@ async def _sessions_response(
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a session. By default it belongs to this node and ends if the node fails."""
     body = await body_as(ctx, request, SessionBody, optional=True)
-    if body.behavior not in (BEHAVIOR_RELEASE, BEHAVIOR_DELETE):
+    if body.behavior not in ("", BEHAVIOR_RELEASE, BEHAVIOR_DELETE):
         raise BadRequest(f"Invalid Behavior {body.behavior[:40]!r}: use release or delete")
     _require_ttl(body.ttl, ctx.options.session_ttl_min_s)
     session = Session(
@@ -104,7 +104,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         node=body.node or ctx.agent.options.node,
         name=body.name,
         lock_delay=_lock_delay_ns(body.lock_delay),
-        behavior=body.behavior,
+        behavior=body.behavior or BEHAVIOR_RELEASE,
         ttl=body.ttl,
         node_checks=body.all_node_checks(),
         service_checks=body.service_checks,

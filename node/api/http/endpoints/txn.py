@@ -22,7 +22,6 @@ from node.api.http.writes.writing import body_as, write, write_if_permitted
 from node.backend.fairness.pages import Page
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.catalog import Check as CatalogCheck
-from raftstate.model.rows.kv import RESERVED_PREFIX
 from raftstate.model.values.clean import Name
 from raftstate.model.wire import Wire
 from raftstate.state import commands
@@ -98,11 +97,6 @@ class KVOp(Wire, frozen=True):
         """Return the operation. Raises HttpError."""
         if self.verb not in _READS:
             check_writable(self.key)
-        if self.verb == "delete-tree" and RESERVED_PREFIX.startswith(self.key):
-            raise BadRequest(
-                f"cannot delete-tree {self.key!r}: it would delete the reserved keys under {RESERVED_PREFIX}; use "
-                f"DELETE /v1/kv/{self.key}?recurse"
-            )
         value = decoded_value(ctx, self.key, self.value or "")
         verb = "check-unlocked" if self.verb == "check-session" and not self.session else self.verb
         return commands.TxnKV(verb, self.key, value, self.flags, self.index, self.session)

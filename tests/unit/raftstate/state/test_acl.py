@@ -100,7 +100,7 @@ def test_builtin_policies_exist_and_cannot_be_deleted() -> None:
         c.UpsertToken(Token("t", SECRET, policies=tuple(str(i) for i in range(300)))),
         c.UpsertRole(Role("r", "r", policies=("missing",))),
         c.UpsertRole(Role("r", "no spaces")),
-        c.UpsertPolicy(Policy("p", "no/slashes")),
+        c.UpsertPolicy(Policy("p", "two/slashes/here")),
         c.UpsertPolicy(Policy("p", "")),
         c.UpsertPolicy(Policy("p", "p", rules="x" * 70_000)),
     ],

@@ -385,7 +385,9 @@ async def test_reserved_keys_survive_deleting_all_keys(tmp_path: Path) -> None:
         assert (await text(node, "DELETE", f"/v1/kv/{own}"))[0] == 403
         assert (await text(node, "DELETE", "/v1/kv/_lictor/?recurse"))[0] == 403
         txn = [{"KV": {"Verb": "delete-tree", "Key": ""}}]
-        assert (await text(node, "PUT", "/v1/txn", json=txn))[0] == 400
+        await node.put("/v1/kv/other", 1)
+        await node.put("/v1/txn", txn)
+        assert await node.get("/v1/kv/?keys") == []
         assert [event["Name"] for event in await node.get("/v1/event/list")] == ["deploy"]
 
 

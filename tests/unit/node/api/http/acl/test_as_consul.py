@@ -1,0 +1,112 @@
+"""Names, rules and built-in policies that follow current Consul."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from cli.api.client import Api
+from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.read_only_tokens import holders_of_read_only_policy
+from raftstate.model.rows.acl import READ_ONLY_ID, READ_ONLY_NAME, Policy
+from raftstate.model.rows.new_defaults import KEY, NAMES_IGNORE_CASE, READ_ONLY_READS_ACLS
+from raftstate.model.rows.replication import Primary, ReplicationState
+from raftstate.state import commands as c
+from raftstate.state.acl import policy_of
+from raftstate.state.levels import required_level
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.promises import eventually
+from tests.support.state.log import Log
+from tests.unit.node.api.http.acl.support_acl_api import get, put
+
+
+async def test_a_policys_name_may_have_one_slash(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        for name in ("payments/kv", "payments/", "a/" + "b" * 126):
+            await put(node, "/v1/acl/policy", {"Name": name, "Rules": 'key "a" { policy = "write" }'})
+            assert (await get(node, f"/v1/acl/policy/name/{name}"))["Name"] == name
+            token = await put(node, "/v1/acl/token", {"Policies": [{"Name": name}]})
+            assert await put(node, "/v1/kv/a", 1, token["SecretID"])
+        for name in ("/kv", "a/b/c", "a//", "builtin/mine", READ_ONLY_NAME, "a/" + "b" * 127):
+            assert (await ask(node, "PUT", "/v1/acl/policy", ROOT, json={"Name": name}))[0] == 400, name
+
+
+@pytest.mark.parametrize(("name", "key", "level"), [("a/b", "", 9), ("a/", "_lic", 9), ("a", "a/", 0)])
+def test_what_older_servers_apply_differently_needs_a_level(name: str, key: str, level: int) -> None:
+    policy = c.UpsertPolicy(Policy("id", name))
+    for command in (policy, c.Batch((c.BatchChange(policy),)), c.Txn((c.TxnKV("delete-tree", key),))):
+        assert required_level(command).level == level, command
+
+
+async def test_an_empty_level_is_no_rule(tmp_path: Path) -> None:
+    rules = 'operator = "read"\nmesh = ""\nacl = ""\nservice "web" { policy = "read" intentions = "" }'
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/acl/policy", {"Name": "app", "Rules": rules})
+        token = (await put(node, "/v1/acl/token", {"Policies": [{"Name": "app"}]}))["SecretID"]
+        assert await get(node, "/v1/connect/intentions/match?by=destination&name=web", token) == {"web": []}
+        assert (await ask(node, "GET", "/v1/acl/policies", token))[0] == 403
+        empty = {"Name": "other", "Rules": 'key "a" { policy = "" }'}
+        assert (await ask(node, "PUT", "/v1/acl/policy", ROOT, json=empty))[0] == 400
+
+
+async def test_the_read_only_policy_reads_acls_only_with_the_new_default(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/acl/role", {"Name": "audit", "Policies": [{"Name": READ_ONLY_NAME}]})
+        token = await put(node, "/v1/acl/token", {"Roles": [{"Name": "audit"}]})
+        direct = await put(node, "/v1/acl/token", {"Policies": [{"Name": READ_ONLY_NAME}]})
+        affected = await asyncio.to_thread(list, holders_of_read_only_policy(Inventory(Api(node.url, token=ROOT))))
+        assert [item.name for item in affected] == [direct["AccessorID"], "audit"]
+
+        async def has_status(status: int) -> bool:
+            return (await ask(node, "GET", "/v1/acl/tokens?stale", token["SecretID"]))[0] == status
+
+        assert await has_status(403)
+        for is_on in (True, False):
+            await put(node, "/v1/config", {"Kind": "mesh", "NewDefaults": {READ_ONLY_READS_ACLS.name: is_on}})
+            await eventually(lambda is_on=is_on: has_status(200 if is_on else 403))
+            assert ('acl = "read"' in (await get(node, f"/v1/acl/policy/{READ_ONLY_ID}"))["Rules"]) == is_on
+            assert direct["SecretID"] not in (await ask(node, "GET", "/v1/acl/tokens", token["SecretID"]))[1]
+            assert (await ask(node, "PUT", "/v1/acl/policy", token["SecretID"], json={"Name": "a"}))[0] == 403
+
+
+@pytest.mark.parametrize("is_chosen", [False, True])
+def test_a_new_secondary_datacenter_widens_the_policy_only_with_the_shared_entry(is_chosen: bool) -> None:
+    log = Log()
+    log.do(c.KVSet(KEY, READ_ONLY_READS_ACLS.name.encode()))
+    if is_chosen:
+        log.do(c.SetConfigEntry("mesh", "mesh", {"NewDefaults": {READ_ONLY_READS_ACLS.name: True}}))
+    assert "acl =" in policy_of(log.machine.store, READ_ONLY_ID).rules
+    log.do(c.SetReplicationState(ReplicationState(Primary("dc1"), is_secondary=True)))
+    assert ("acl =" in policy_of(log.machine.store, READ_ONLY_ID).rules) == is_chosen
+
+
+async def test_an_agents_check_needs_only_the_permission_for_its_service_or_node(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        for name in ("web", "db"):
+            await put(node, "/v1/agent/service/register", {"Name": name, "Check": {"TTL": "1h"}})
+        await put(node, "/v1/agent/check/register", {"Name": "disk", "TTL": "1h"})
+        for rule, visible in (('service "web"', ["service:web"]), ('node "n1"', ["disk"]), ('node "n2"', [])):
+            token = await token_with(node.backend, rule + ' { policy = "read" }')
+            assert list(await get(node, "/v1/agent/checks", token)) == visible
+            assert await get(node, "/v1/health/checks/web", token) == [], "the catalog needs both"
+
+
+async def test_the_apis_version_needs_no_permission(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        shown = await get(node, "/v1/agent/version")
+        assert shown["Lictor"]
+        assert await get(node, "/v1/agent/version", "") == shown | {"Lictor": ""}
+
+
+async def test_a_watched_chain_follows_the_entries_that_its_token_may_read(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/config", {"Kind": "mesh", "NewDefaults": {NAMES_IGNORE_CASE.name: True}})
+        await put(node, "/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "grpc"})
+        token = await token_with(node.backend, 'service "DB" { policy = "read" }')
+        index = (await ask(node, "GET", "/v1/discovery-chain/DB", token))[2]["X-Consul-Index"]
+        await put(node, "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+        _, text, headers = await ask(node, "GET", f"/v1/discovery-chain/DB?index={index}&wait=1s", token)
+        assert '"Protocol":"http"' in text
+        assert int(headers["X-Consul-Index"]) > int(index)
