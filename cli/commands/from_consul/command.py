@@ -11,8 +11,9 @@ from typing import Any
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import resolve_token
 from cli.commands.apply.route_warnings import changed_meanings, warn_of_routing_differences
-from cli.commands.from_consul.default_policy import may_allow_by_default
+from cli.commands.from_consul.default_policy import loses_default_access, may_allow_by_default
 from cli.commands.from_consul.scope import (
+    datacenters_of,
     require_distinct,
     require_same_datacenter,
     scope_notes,
@@ -27,9 +28,10 @@ from node.api.client.tls_settings import TlsSettings
 from node.api.desired_state.plan import Change
 from node.migration.importing.archive import is_snapshot, read_snapshot
 from node.migration.importing.hidden import HIDDEN_REASON
-from node.migration.importing.importer import Importer, require_lictor
+from node.migration.importing.importer import Importer, Report, require_lictor
+from node.migration.importing.lost_permissions import Loss
 from node.migration.importing.read import Source, read_unsupported
-from node.migration.importing.rows import Content, Skipped
+from node.migration.importing.rows import Skipped
 
 DEFAULT_INTERVAL_S = 10.0
 _ACTIONS = {"+": "new", "~": "changed", "-": "deleted"}
@@ -98,21 +100,29 @@ def run(args: Args) -> int:
         note(f"Warning: the agent at {new.address} runs Consul, so this report does not compare with Lictor's data")
     for text in scope_notes(old, new, prune=args.boolean("prune")):
         note(f"Note: {one_line(text)}")
+    if loses_default_access(old, new):
+        note(
+            "Warning: Consul's ACLs allow by default, but this cluster's deny. So every token, including the "
+            "anonymous one, loses all permissions that none of its rules grant"
+        )
+    importer = Importer(
+        old, new, prune=args.boolean("prune"), dry_run=args.boolean("dry-run"), datacenters=datacenters_of(old, new)
+    )
     if args.boolean("watch"):
         if args.boolean("dry-run") or args.boolean("json"):
             raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
         assert isinstance(old, Api)
-        return _watch(args, old, new)
+        return _watch(args, old, importer)
     skipped = read_unsupported(old)
-    result = Importer(old, new, prune=args.boolean("prune"), dry_run=args.boolean("dry-run")).run(shows_progress=True)
+    result = importer.run(shows_progress=True)
     warn_of_routing_differences(result.source.rows)
     for text in changed_meanings(result.source.rows, default_allow=may_allow_by_default(old)):
         note(f"Note: {one_line(text)}")
     skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
-        print_json(_json(result.changes, skipped, applied=not args.boolean("dry-run")))
+        print_json(_json(result.changes, skipped, result.losses, applied=not args.boolean("dry-run")))
     else:
-        _report(result.source, result.changes, skipped, dry_run=args.boolean("dry-run"))
+        _report(result, skipped, dry_run=args.boolean("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
 
 
@@ -165,16 +175,15 @@ def source_api(args: Args, address: str) -> Api:
     return Api(address, wait_s, token, tls, prints_json=True, unreachable_advice=advice)
 
 
-def _watch(args: Args, old: Api, new: Api) -> int:
+def _watch(args: Args, old: Api, importer: Importer) -> int:
     """Import until the command is stopped."""
-    importer = Importer(old, new, prune=args.boolean("prune"))
     interval_s = args.seconds("every", DEFAULT_INTERVAL_S)
     _print_pass((), read_unsupported(old))
     note(f"Importing every {interval_s:g} s; stop with Ctrl-C once your clients have migrated")
     return _repeat(importer.step, interval_s)
 
 
-def _repeat(step: Callable[[], tuple[list[Change], list[Skipped]]], interval_s: float) -> int:
+def _repeat(step: Callable[[], tuple[list[Change], Sequence[Skipped | Loss]]], interval_s: float) -> int:
     """Run passes until the command is interrupted."""
     try:
         while True:
@@ -192,16 +201,18 @@ def _now() -> str:
     return datetime.datetime.now().astimezone().strftime("%H:%M:%S")
 
 
-def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
+def _print_pass(changes: Iterable[Change], problems: Iterable[Skipped | Loss]) -> None:
     for change in changes:
         echo(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
-    for item in skipped:
-        echo(Styled(f"{_now()} skipped: {item}", "yellow"))
+    for item in problems:
+        label = "skipped" if isinstance(item, Skipped) else "warning"
+        echo(Styled(f"{_now()} {label}: {item}", "yellow"))
 
 
-def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry_run: bool) -> None:
-    """Print the counts by kind, then the skipped objects with their reasons."""
-    reads = Counter(row.kind for row in source.rows)
+def _report(report: Report, skipped: Sequence[Skipped], *, dry_run: bool) -> None:
+    """Print the counts by kind, then the skipped objects and the lost permissions with their reasons."""
+    changes = report.changes
+    reads = Counter(row.kind for row in report.source.rows)
     by_sign = Counter((change.row.kind, change.sign) for change in changes)
     skips = Counter(item.kind for item in skipped)
     kinds = dict.fromkeys([*reads, *(change.row.kind for change in changes), *skips])
@@ -217,6 +228,10 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
         echo("\nSkipped:")
         for item in skipped:
             echo(Styled(f"  {item}", "red" if item.failed else "yellow"))
+    if report.losses:
+        echo("\nLost permissions:")
+        for loss in report.losses:
+            echo(Styled(f"  {loss}", "yellow"))
     if dry_run:
         echo("\nNothing was written.")
     elif any(item.failed for item in skipped):
@@ -225,7 +240,9 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
         echo("\nImported." if changes else "\nNothing to do: everything is already imported.")
 
 
-def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: bool) -> dict[str, Any]:
+def _json(
+    changes: Iterable[Change], skipped: Iterable[Skipped], losses: Iterable[Loss], *, applied: bool
+) -> dict[str, Any]:
     return {
         "Changes": [
             {"Action": _ACTIONS[change.sign], "Kind": change.row.kind, "Name": change.row.name} for change in changes
@@ -233,6 +250,10 @@ def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: boo
         "LeftOut": [
             {"Kind": item.kind, "Name": _json_name(item), "Reason": item.reason, "Failed": item.failed}
             for item in skipped
+        ],
+        "LostPermissions": [
+            {"Kind": loss.kind, "Name": loss.name, "Permissions": loss.permissions, "Reason": loss.reason}
+            for loss in losses
         ],
         "Applied": applied,
     }  # fmt: skip

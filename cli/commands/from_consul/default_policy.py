@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from cli.errors import Rejected
+from cli.errors import Rejected, UserFacingError
 from node.api.client.client import ApiClient
+from raftstate.model.rows.acl import ANONYMOUS_ID
 
 
 def acl_policy(config: Mapping[str, Any]) -> str:
@@ -17,6 +18,19 @@ def acl_policy(config: Mapping[str, Any]) -> str:
 def intention_policy(config: Mapping[str, Any]) -> str:
     """Return the policy for calls that no intention covers."""
     return config.get("DefaultIntentionPolicy") or acl_policy(config) or "allow"
+
+
+def loses_default_access(source: object, destination: ApiClient) -> bool:
+    """Whether Consul's ACLs are known to allow what no rule covers, and Lictor's to deny it."""
+    if not isinstance(source, ApiClient):
+        return False
+    try:
+        if acl_policy(source.agent.info().fetch()["DebugConfig"]) != "allow":
+            return False
+        anonymous = destination.acl.tokens.by_id(ANONYMOUS_ID, {"expanded": "true"}).fetch()
+    except (UserFacingError, KeyError):  # the import itself reports errors
+        return False
+    return anonymous.get("AgentACLDefaultPolicy") == "deny"
 
 
 def may_allow_by_default(source: object) -> bool:

@@ -33,13 +33,20 @@ def without_fallback(new: Api) -> Api:
     return api
 
 
+def datacenters_of(old: Source, new: Api) -> tuple[str, str]:
+    """Return the datacenters of both clusters. The old one is assumed to be the same if it is unknown."""
+    with suppress(UserFacingError):  # the import itself reports errors
+        ours = new.datacenter or new.own_datacenter
+        config = _agent_config(old) if isinstance(old, Api) else None
+        return (config.get("Datacenter") if config else None) or ours, ours
+    return "", ""
+
+
 def scope_notes(old: Source, new: Api, *, prune: bool) -> Iterator[str]:
     """Yield a note for each other datacenter that is read or changed. The import itself reports errors."""
     with suppress(UserFacingError):
-        ours = new.datacenter or new.own_datacenter
-        config = _agent_config(old) if isinstance(old, Api) else None
-        theirs = config.get("Datacenter") if config else None
-        if theirs and theirs.lower() != ours.lower():
+        theirs, ours = datacenters_of(old, new)
+        if theirs.lower() != ours.lower():
             yield f"this imports the data of Consul's datacenter {theirs} into datacenter {ours}"
         if primary := replication_source(new):
             action = "writes them, and -prune deletes entries and intentions," if prune else "writes them"

@@ -21,7 +21,8 @@ from node.migration.connection_limit import limit_warnings
 from node.migration.consul_files import as_registered, service_definition
 from node.migration.handover import programs_on_servers
 from node.migration.importing.importer import Importer
-from node.migration.importing.read import read_settings, read_unsupported
+from node.migration.importing.lost_permissions import lost_permissions
+from node.migration.importing.read import read_acls, read_settings, read_unsupported
 from node.migration.importing.rows import KINDS_WITH_IDS, RowKey
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
@@ -197,6 +198,8 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
             )
     warn_of_routing_differences(report.source.rows)
     findings.differences += changed_meanings(report.source.rows, default_allow=may_allow_by_default(consul))
+    datacenters = (lictor.own_datacenter, lictor.own_datacenter)
+    findings.differences += map(str, lost_permissions(read_acls(consul), read_acls(lictor), (), datacenters))
     findings.own_objects = tuple(sorted(read_settings(lictor).listed - report.source.listed))
 
 

@@ -10,6 +10,7 @@ from node.api.client.errors import Rejected
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import KEY, POLICY, ROLE
 from node.migration.importing.hidden import Presence, Visibility
+from node.migration.importing.lost_permissions import Loss, lost_permissions
 from node.migration.importing.plan import History, absent, compare, without
 from node.migration.importing.read import Source, read_content
 from node.migration.importing.renames import Renames, find_renames, renamed
@@ -39,6 +40,8 @@ class Report:
     source: Content
     changes: list[Change]
     skipped: list[Skipped]
+    losses: list[Loss]
+    """The permissions that the imported tokens and roles have only in the old cluster."""
 
 
 def require_lictor(new: ApiClient) -> None:
@@ -71,8 +74,10 @@ class Importer:
         exact_ids: bool = False,
         read: Callable[[Source], Content] = read_content,
         history: History | None = None,
+        datacenters: tuple[str, str] = ("", ""),
     ) -> None:
-        """``exact_ids``: see `compare`."""
+        """``exact_ids``: see `compare`. ``datacenters``: see `lost_permissions`."""
+        self._datacenters = datacenters
         self._exact_ids = exact_ids
         self._read = read
         self._old = old
@@ -80,7 +85,7 @@ class Importer:
         self._prune = prune
         self._dry_run = dry_run
         self._history = history or History()
-        self._reported: set[Skipped] = set()
+        self._reported: set[Skipped | Loss] = set()
 
     def run(self, *, shows_progress: bool = False) -> Report:
         """Run one pass. Raises UserFacingError if a cluster does not respond."""
@@ -102,15 +107,17 @@ class Importer:
                 note(f"Changes to write: {len(_one_per_object(name_changes, changes))}")
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
-        return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped)
+        losses = lost_permissions(source, destination, set(map(key_of, skipped)), self._datacenters)
+        return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped, losses)
 
-    def step(self) -> tuple[list[Change], list[Skipped]]:
-        """Run one pass. Return its changes, and the skipped objects that the previous pass did not skip."""
+    def step(self) -> tuple[list[Change], list[Skipped | Loss]]:
+        """Run one pass. Return its changes, and the skipped objects and losses that are new since the last one."""
         require_lictor(self._new)  # its host may have been rolled back since the previous pass
         report = self.run()
-        newly_skipped = [item for item in dict.fromkeys(report.skipped) if item not in self._reported]
-        self._reported = set(report.skipped)
-        return report.changes, newly_skipped
+        problems: list[Skipped | Loss] = [*report.skipped, *report.losses]
+        new_problems = [item for item in dict.fromkeys(problems) if item not in self._reported]
+        self._reported = set(problems)
+        return report.changes, new_problems
 
     def _rename(self, destination: Content, renames: Renames) -> Content:
         """Rename policies and roles, and return this cluster's content afterwards."""

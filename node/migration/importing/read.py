@@ -38,10 +38,14 @@ from node.migration.importing.rows import (
     query_row,
     rule_row,
     token_row,
+    with_builtin_names,
 )
+from raftstate.acl.rules import problem_of
+from raftstate.acl.templates import MANAGEMENT_RULES, READ_ONLY_RULES
 from raftstate.entries import stored_kinds
 from raftstate.entries.kinds import UNSUPPORTED_KINDS
 from raftstate.model import reason_codes as reasons
+from raftstate.model.rows.acl import BUILTIN_NAMES, READ_ONLY_ID
 
 _UNSUPPORTED_STATUSES = (400, 404, 405, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
@@ -68,6 +72,13 @@ def read_settings(source: Source) -> Content:
     """Like `read_content`, without keys, nodes and tokens."""
     content = Content()
     _read_settings(_Reader(source, content), content, with_tokens=False)
+    return content
+
+
+def read_acls(source: Source) -> Content:
+    """Like `read_content`, with only the ACL objects."""
+    content = Content()
+    _read_acls(_Reader(source, content), content, with_tokens=True)
     return content
 
 
@@ -168,16 +179,33 @@ def _read_acls(reader: _Reader, content: Content, *, with_tokens: bool) -> None:
         return
     own = [row for row in policies if not is_builtin(row)]
     content.add_rows(POLICY, reader.with_details(POLICY, own, reader.api.acl.policies.by_id, "ID"), policy_from_api)
-    reader.add_rows(ROLE, reader.api.acl.roles.all(), role_from_api)
+    reader.add_rows(ROLE, reader.api.acl.roles.all(), lambda row: role_from_api(with_builtin_names(row)))
+    content.builtin_rules = dict(_builtin_rules(reader, filter(is_builtin, policies)))
     if with_tokens and (tokens := reader.rows(TOKEN, reader.api.acl.tokens.all())) is not None:
         whole = [row for row in tokens if not _needs_secret(row)]
         whole += reader.with_details(TOKEN, filter(_needs_secret, tokens), reader.api.acl.tokens.by_id, "AccessorID")
-        content.add_rows(TOKEN, whole, token_row)
+        content.add_rows(TOKEN, whole, lambda row: token_row(with_builtin_names(row)))
     if (methods := reader.rows(METHOD, reader.api.acl.auth_methods.all())) is not None:
         content.add_rows(
             METHOD, reader.with_details(METHOD, methods, reader.api.acl.auth_methods.by_id, "Name"), method_row
         )
-    reader.add_rows(RULE, reader.api.acl.binding_rules.all(), rule_row)
+    policy_ids = {row["Name"]: row["ID"] for row in policies}
+    reader.add_rows(RULE, reader.api.acl.binding_rules.all(), lambda row: rule_row(row, policy_ids))
+
+
+def _builtin_rules(reader: _Reader, policies: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield the names and rules of the built-in policies and the templates.
+
+    Where those rules are not valid here, such as Consul 1.17's with ``identity``, Lictor's own stand in.
+    """
+    for row in policies:
+        details = reader.rows(POLICY, reader.api.acl.policies.by_id(row["ID"]), name_of(row)) or row
+        rules = details.get("Rules", "")
+        own = READ_ONLY_RULES if row["ID"] == READ_ONLY_ID else MANAGEMENT_RULES
+        yield BUILTIN_NAMES[row["ID"]], rules if rules and not problem_of(rules) else own
+    for name, template in (reader.rows(POLICY, reader.api.acl.templates()) or {}).items():
+        if not problem_of(template["Template"]):
+            yield name, template["Template"]
 
 
 def _needs_secret(token: Mapping[str, Any]) -> bool:

@@ -15,7 +15,7 @@ from node.api.desired_state.rows import Row, imported_intention, parse_entry
 from node.backend.selection.external_checks import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.entries.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.entries.schema import BadEntry
-from raftstate.model.rows.acl import ANONYMOUS_ID
+from raftstate.model.rows.acl import ANONYMOUS_ID, BUILTIN_NAMES
 from raftstate.model.rows.auth_method import TYPES as AUTH_METHOD_TYPES
 from raftstate.model.rows.intention import peer_reference
 from raftstate.model.rows.peering import ROUTING_FIELD
@@ -94,6 +94,8 @@ class Content:
     agents: set[str] = field(default_factory=set)
     """Names of the nodes on which agents run."""
     locked_keys: set[str] = field(default_factory=set)
+    builtin_rules: dict[str, str] = field(default_factory=dict)
+    """The rules of the built-in policies and of the policy templates, by name."""
 
     def add_rows(
         self, kind: str, rows: Iterable[Mapping[str, Any]], read: Callable[[Mapping[str, Any]], Row]
@@ -190,6 +192,18 @@ def with_consuls_behavior(row: Row) -> Row:
     return Row(row.kind, row.name, {**row.fields, "Services": services}, row.id, row.index)
 
 
+def with_builtin_names(holder: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a token or role whose links have the names that the built-in policies have here.
+
+    In Consul, they can be renamed, and another policy can then take their name.
+    """
+    links = holder.get("Policies") or ()
+    for link in links:
+        if link["Name"] in BUILTIN_NAMES.values() and link.get("ID") not in (None, *BUILTIN_NAMES):
+            raise NotImportable(f"its policy {link['Name']} is not the built-in one: rename that policy in Consul")
+    return {**holder, "Policies": [{"Name": BUILTIN_NAMES.get(link.get("ID"), link["Name"])} for link in links]}
+
+
 def token_row(row: Mapping[str, Any]) -> Row:
     """Return the row for a token, including its secret."""
     if row.get("Legacy") or row.get("Rules") or not row.get("AccessorID"):
@@ -240,8 +254,14 @@ def method_row(row: Mapping[str, Any]) -> Row:
     return Row(METHOD, row["Name"], _without_defaults(fields), index=row.get("ModifyIndex", 0))
 
 
-def rule_row(row: Mapping[str, Any]) -> Row:
-    """Return the row for a binding rule. Rules have no name, so their content identifies them."""
+def rule_row(row: Mapping[str, Any], policy_ids: Mapping[str, str]) -> Row:
+    """Return the row for a binding rule. Rules have no name, so their content identifies them.
+
+    ``policy_ids``: those of the cluster's policies, by name.
+    """
+    if row.get("BindType") == "policy" and (id := policy_ids.get(row.get("BindName", ""))):
+        (link,) = with_builtin_names({"Policies": [{"ID": id, "Name": row["BindName"]}]})["Policies"]
+        row = {**row, "BindName": link["Name"]}
     name = " ".join(str(row.get(key) or "-") for key in ("AuthMethod", "BindType", "BindName", "Selector"))
     fields = {key: value for key, value in row.items() if key not in ("ID", "Namespace", "Partition")}
     return Row(RULE, name, without_empty_fields(fields), row["ID"], row.get("ModifyIndex", 0))
