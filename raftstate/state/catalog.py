@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftstate.model.rows.catalog import (
+    AWAITED_LEVEL,
     CRITICAL,
     HIDDEN_VERSION_LEVEL,
     KIND_TYPICAL,
@@ -18,6 +19,7 @@ from raftstate.model.rows.catalog import (
     Check,
     Node,
     ServiceInstance,
+    is_awaited,
     same_except_version,
 )
 from raftstate.model.rows.migration import CONSUL_HEALTH
@@ -161,6 +163,8 @@ def _is_reserved(step: Step, node: str, *, external: bool) -> bool:
     check = step.store.checks.rows.get((node, SERF_HEALTH))
     if check is None:
         return not external or level_of(step.store) < AS_CONSUL_LEVEL
+    if is_awaited(check) and level_of(step.store) >= AWAITED_LEVEL:
+        return False
     return check.status != CRITICAL
 
 

@@ -21,6 +21,7 @@ from raftstate.model.rows.hosts import (
 )
 from raftstate.state import acl, catalog, certificate_authority
 from raftstate.state import commands as c
+from raftstate.state.certificate_authority import trust_domain_of
 from raftstate.state.levels import level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import CONFLICT, INVALID, NOT_ADMITTED, Refused
@@ -269,16 +270,12 @@ def keep_hosts(step: Step, replaced: Store, saved_level: int) -> None:
         if all(host.expelled_at for host in hosts.named(name)):
             catalog.deregister_node(step, c.DeregisterNode(name))
     _keep_acl_tokens(step, replaced)
-    if _trust_domain(step.store) == _trust_domain(replaced):  # a rebuilt cluster needs the backup's
+    if trust_domain_of(step.store) == trust_domain_of(replaced):  # a rebuilt cluster needs the backup's
         join_tokens = step.store.of(JoinTokens)
         for name in sorted(join_tokens.rows):
             step.remove(join_tokens, name, JOIN_TOKENS)
         for row in in_order(replaced.of(JoinTokens).rows):
             step.put(join_tokens, row, JOIN_TOKENS)
-
-
-def _trust_domain(store: Store) -> str:
-    return config.trust_domain if (config := store.ca_config.rows.get("")) else ""
 
 
 def _keep_acl_tokens(step: Step, replaced: Store) -> None:

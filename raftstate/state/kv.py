@@ -12,6 +12,7 @@ from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSe
 from raftstate.state.kv_tables import TreeTombstones
 from raftstate.state.levels import level_of
 from raftstate.state.lock_delays import admits_lock
+from raftstate.state.lock_indexes import first_lock_index
 from raftstate.state.migration_tables import fence_read
 from raftstate.state.ordered_rows import prefix_end
 from raftstate.state.refusal import INVALID, TOO_LARGE, UNKNOWN_SESSION, Refused
@@ -168,7 +169,8 @@ def _write(
     unchanged = old is not None and (old.value, old.flags, old.session) == (value or None, flags, session)
     if unchanged and not acquired:
         return
-    lock_index, create_index = (0, index) if old is None else (old.lock_index, old.create_index)
+    lock_index = first_lock_index(store, key) if old is None else old.lock_index
+    create_index = index if old is None else old.create_index
     row = KVEntry(
         lock_index + acquired, key, flags, value or None, session, create_index=create_index, modify_index=index
     )

@@ -185,33 +185,28 @@ class Restorer:
         return self._install(restored, at, note)
 
 
-def trust_domain_of(store: Store) -> str:
-    """Return the trust domain of a state, or an empty string if it has none yet."""
-    config = store.ca_config.rows.get("")
-    return config.trust_domain if config is not None else ""
-
-
 def tokens_in(chunk: bytes) -> list[Token]:
     """Return the ACL tokens in a chunk of a snapshot; none if the chunk is malformed."""
-    return _rows_of(Tokens, chunk)
+    return rows_of(Tokens, chunk)
 
 
 def key_states_in(chunk: bytes) -> list[KeyState]:
     """Return the state of the key ring, if it is in this chunk of a snapshot."""
-    return _rows_of(KeyStates, chunk)
+    return rows_of(KeyStates, chunk)
 
 
 def entries_in(chunk: bytes) -> list[KVEntry]:
     """Return the KV entries in a chunk of a snapshot."""
-    return _rows_of(Entries, chunk)
+    return rows_of(Entries, chunk)
 
 
 def ca_rows_in(chunk: bytes) -> list[CARoot | ExternalCaState]:
     """Return the roots or the state of the external CA in a chunk of a snapshot."""
-    return _rows_of(CARoots, chunk) + _rows_of(ExternalCas, chunk)
+    return rows_of(CARoots, chunk) + rows_of(ExternalCas, chunk)
 
 
-def _rows_of(table: type[Table[Any, Any]], chunk: bytes) -> list[Any]:
+def rows_of(table: type[Table[Any, Any]], chunk: bytes) -> list[Any]:
+    """Return a table's rows in a chunk of a snapshot; none if the chunk is malformed."""
     try:
         name, body = _decoder.decode(chunk)
         rows = _rows_decoder.decode(body) if name == table.name else []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.api.client.client import ApiClient
-from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
+from raftstate.model.rows.catalog import AWAITED_OUTPUT, PASSING, SERF_HEALTH
 from raftstate.model.values.durations import parse_duration_s
 
 RECENT_CONTACT_S = 1.0
@@ -12,8 +12,8 @@ RECENT_CONTACT_S = 1.0
 
 def is_alive(api: ApiClient, node: str) -> bool:
     """Whether a node passes its liveness check. Raises UserFacingError."""
-    checks = api.health.node_checks(node).fetch()
-    return any(check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING for check in checks)
+    checks = [check for check in api.health.node_checks(node).fetch() if check["CheckID"] == SERF_HEALTH]
+    return any(check["Status"] == PASSING and check.get("Output") != AWAITED_OUTPUT for check in checks)
 
 
 def restart_obstacle(api: ApiClient, server: str) -> str:

@@ -123,6 +123,7 @@ _BOOKKEEPING = frozenset(
         "kv-tree-tombstones",
         "lock-delays",
         "delayed-keys",
+        "lock-index-floors",
         "virtual-addresses",
         "port-tables",
     }

@@ -12,7 +12,7 @@ from enum import StrEnum
 import msgspec
 
 from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
-from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, Check
+from raftstate.model.rows.catalog import SERF_HEALTH, Check, is_agent_down
 from raftstate.model.values.wording import join_names
 
 
@@ -25,8 +25,8 @@ class NodeState(StrEnum):
 
 
 def failed_nodes(checks: Iterable[Check]) -> frozenset[str]:
-    """Return the nodes that the leader has failed."""
-    return frozenset(check.node for check in checks if check.check_id == SERF_HEALTH and check.status == CRITICAL)
+    """Return the nodes that the leader has failed, or still awaits after a rebuild."""
+    return frozenset(check.node for check in checks if check.check_id == SERF_HEALTH and is_agent_down(check))
 
 
 def servers_down(down: Sequence[str], total: int, observer: str = "") -> str:

@@ -30,9 +30,9 @@ from raftstate.model.rows.kv import KVEntry
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.replica.types import RaftStatus
-from raftstate.state.certificate_authority import active_root, external_ca
+from raftstate.state.certificate_authority import active_root, external_ca, trust_domain_of
 from raftstate.state.machine import StateMachine
-from raftstate.state.snapshot import Restorer, trust_domain_of
+from raftstate.state.snapshot import Restorer
 from raftstate.state.store import Store
 
 if TYPE_CHECKING:

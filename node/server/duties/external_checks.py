@@ -39,7 +39,7 @@ from node.backend.selection.external_checks import (
 )
 from node.backend.selection.server_names import SERVER_SERVICE
 from node.errors import BadRequest, Refused
-from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node
+from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node, is_awaited
 from raftstate.model.wire import from_fields_of
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.commands import DeregisterService, Txn, TxnCheck
@@ -206,7 +206,7 @@ def _checkers(store: Store) -> Iterator[Checker]:
     for row in store.nodes.rows.values():
         if capabilities := capabilities_of(row.meta):
             serf_check = store.checks.rows.get((row.node, SERF_HEALTH))
-            if serf_check is not None and serf_check.status == PASSING:
+            if serf_check is not None and serf_check.status == PASSING and not is_awaited(serf_check):
                 yield Checker(row.node, capabilities, row.node in servers)
 
 

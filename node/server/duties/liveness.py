@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterable
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH
 from raftstate.state.store import Store
 
-ALIVE_OUTPUT = "Agent alive and reachable"
 DEAD_OUTPUT = "Agent not live or unreachable"
 
 HEARTBEATS_PER_S = 1000.0

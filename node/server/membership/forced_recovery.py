@@ -22,7 +22,7 @@ from raftstate.errors import DataDamaged, RaftError, StateMissing
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.salvage import Salvage
 from raftstate.replica.stored_state import StoredState, read_stored_state
-from raftstate.state.snapshot import trust_domain_of
+from raftstate.state.certificate_authority import trust_domain_of
 from raftstate.storage.directory import SNAPSHOTS, verify
 from raftstate.storage.disk import Disk, RealDisk, write_durably
 from raftstate.storage.snapshots import SnapshotStore

@@ -12,7 +12,7 @@ from node.server.membership.autopilot import DEFAULTS, health, settings_response
 from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.rows.autopilot import AutopilotConfig
-from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, VERSION_META
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, VERSION_META, is_awaited
 from raftstate.model.values.address import host_port
 from raftstate.raft.membership import Member
 from raftstate.replica.replica import Replica
@@ -60,7 +60,7 @@ class KnownNodes:
     def is_alive(self, node: str) -> bool:
         """Return whether a node's agent sends heartbeats."""
         check = self.store.checks.rows.get((node, SERF_HEALTH))
-        return check is not None and check.status == PASSING
+        return check is not None and check.status == PASSING and not is_awaited(check)
 
     def is_taken(self, name: str) -> bool:
         """Whether a live node has this name, or a renamed server still has it in its certificate."""

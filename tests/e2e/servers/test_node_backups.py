@@ -12,11 +12,10 @@ from cli.main import main
 from cli.terminal.input.snapshot_files import read_snapshot
 from node.backend.interface import Backend
 from node.errors import Refused
-from raftstate.state.certificate_authority import active_root
+from raftstate.state.certificate_authority import active_root, trust_domain_of
 from raftstate.state.commands import (
     KVSet,
 )
-from raftstate.state.snapshot import trust_domain_of
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.cluster_steps import backends, pieces_of
 from tests.support.nodes.federation import federation

@@ -61,11 +61,11 @@ from node.observability.liveness.verdict import NodeState
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.acl import READ, WRITE
 from raftstate.model.rows.catalog import (
-    CRITICAL,
     SERF_HEALTH,
     VERSION_META,
     Check,
     Node,
+    is_agent_down,
 )
 from raftstate.model.values.address import host_port
 from raftstate.model.values.input_warnings import warn
@@ -353,7 +353,7 @@ async def _stays_alive(ctx: Context, name: str) -> bool:
         result = await ctx.unfiltered.query("health.node", {"node": name}, min_index=index, wait_s=wait_s)
         checks = result.decode(list[Check])
         index = result.index
-        if not any(row.check_id == SERF_HEALTH and row.status != CRITICAL for row in checks):
+        if not any(row.check_id == SERF_HEALTH and not is_agent_down(row) for row in checks):
             return False
     return True
 

@@ -20,6 +20,7 @@ from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
 from raftstate.clock import utc_now
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
+from raftstate.model.rows.catalog import AWAITED_OUTPUT, AWAITED_S, Check
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for
 from raftstate.model.rows.kv import Session
@@ -121,6 +122,36 @@ async def leader() -> AsyncIterator[Server]:
     await server.lead()
     yield server
     await server.duties.stop()
+
+
+def await_agent(server: Server) -> None:
+    server.log.do(c.RegisterCheck(Check("n1", "serfHealth", status="passing", output=AWAITED_OUTPUT)))
+
+
+@in_virtual_time
+async def test_after_a_rebuild_a_silent_node_passes_for_minutes_but_loses_its_sessions() -> None:
+    async with leader() as server:
+        await_agent(server)
+        server.log.do(c.SessionCreate(Session("s1", "n1")))
+        server.log.do(c.SessionCreate(Session("independent", "n1", node_checks=())))
+        assert await server.session_ends_after(NODE_TTL_S)
+        await asyncio.sleep(AWAITED_S - 2)
+        assert server.health == "passing"
+        assert "independent" in server.store.sessions.rows
+        await asyncio.sleep(NODE_TTL_S + 2)
+        assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_a_node_that_has_reported_since_the_rebuild_fails_in_seconds() -> None:
+    async with leader() as server:
+        await_agent(server)
+        await asyncio.sleep(60)
+        await server.heartbeats(1)
+        await server.lead(is_leader=False)
+        await server.lead()
+        await asyncio.sleep(NODE_TTL_S + 1)
+        assert server.health == "critical"
 
 
 @in_virtual_time
