@@ -142,20 +142,24 @@ def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
 )
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
+    from cli.commands.snapshot.access import SavedRows, warn_of_undone_changes
     from cli.commands.snapshot.ca import external_ca_warning
+    from raftstate.state.acl_tables import Tokens
     from raftstate.state.links import Links
-    from raftstate.state.snapshot import ca_rows_in, key_states_in, rows_in, tokens_in
+    from raftstate.state.snapshot import ca_rows_in, key_states_in, rows_in
 
     path = Path(args.positional[0])
     tables = set()
-    tokens = []
+    saved = SavedRows()
     key_states = []
     ca_rows = []
     key = _recovery_key(args)
+    foreign = args.boolean("foreign")
 
     def examine(chunk: bytes) -> None:
-        tables.add(rows_in(chunk)[0])
-        tokens.extend(tokens_in(chunk))
+        table, _ = rows_in(chunk)
+        tables.add(table)
+        saved.examine(table, chunk)
         ca_rows.extend(ca_rows_in(chunk))
         key_states.extend(key_states_in(chunk))
 
@@ -167,14 +171,16 @@ def restore(args: Args) -> None:
             progress.step = "Checking whether this datacenter replicates from another"
             source = replication_source(api)
             progress.step = "Checking which ACL tokens the snapshot lacks"
-            warn_of_lost_tokens(api, tokens)
+            warn_of_lost_tokens(api, saved.of(Tokens))
+            progress.step = "Checking which denials and revocations the snapshot lacks"
+            warn_of_undone_changes(api, saved, summary.header.index, foreign=foreign, is_secondary=bool(source))
             progress.step = "Checking whether the snapshot has the external CA"
             ca_warning = external_ca_warning(api, ca_rows)
             if key is not None and key_states:
                 progress.step = "Giving the servers the snapshot's keys"
                 import_missing_keys(api, escrowed_keys(key_states[0].escrow, key))
             blocks = snapshot_blocks(path, key, BLOCK_BYTES)
-            upload(api, progress, blocks, rereadable(path).stat().st_size, foreign=args.boolean("foreign"))
+            upload(api, progress, blocks, rereadable(path).stat().st_size, foreign=foreign)
         progress.step = "Checking replication and links after the restore"
         echo(f"Restored snapshot of index {summary.header.index}")
         if ca_warning:

@@ -22,6 +22,7 @@ _MARKER = b"\x4c"
 _SERIAL_BYTES = len(_MARKER) + HOST_ID_BYTES + SERIAL_RANDOM_BYTES
 _PREFIX_CHARS = 3 * (len(_MARKER) + HOST_ID_BYTES)
 ANY_SUFFIX = "*"
+_EXPELLED = " was expelled or replaced"
 _TOKEN_DESCRIPTION = re.compile(r"Host (.+): (management|dns|service/\S+)")
 
 
@@ -124,4 +125,9 @@ def described_owner(description: str) -> str:
 
 def expulsion_reason(node: str) -> str:
     """Return the reason in the revocation of a host's certificates, which has no other record of its name."""
-    return f"host {node[:200]} was expelled or replaced"
+    return f"host {node[:200]}{_EXPELLED}"
+
+
+def is_expulsion_reason(reason: str) -> bool:
+    """Whether a revocation's reason is an `expulsion_reason`."""
+    return reason.startswith("host ") and reason.endswith(_EXPELLED)

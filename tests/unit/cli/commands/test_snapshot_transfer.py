@@ -17,6 +17,7 @@ import pytest
 from cli.api.client import Api
 from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN
 from cli.main import main
+from cli.terminal.input.snapshot_files import read_snapshot
 from node.api.client.response import Response
 from proxy.http_client.agent_messages import Headers
 from raftstate.state.machine import StateMachine
@@ -114,7 +115,8 @@ def test_a_restore_that_was_sent_may_still_be_applied(file: Path, capsys: Captur
 def test_a_restore_that_was_cut_short_is_not_applied(
     file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.commands.snapshot.command.read_snapshot", lambda *_: None)
+    summary = read_snapshot(file, lambda chunk: None)
+    monkeypatch.setattr("cli.commands.snapshot.command.read_snapshot", lambda *_: summary)
     os.truncate(file, 1 << 28)  # more than the socket buffers hold
     with agent(freezes=True) as address:
         assert run("restore", address, file) == EXIT_NO_AGENT
