@@ -178,11 +178,17 @@ def _add(args: Args, definition: Definition) -> None:
     supervisor = supervisor_of(directory)
     unit = _shared_unit(directory) if shared else _unit(directory, instance)
     before = fetch_registration(api, sidecar_id)
-    held = _listeners(before["Port"], upstreams_of(before)) if before and not supervisor.failure(unit) else []
+    record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
+    with as_owner(directory):
+        was_added = record.exists()
     sidecar_port = args.number("sidecar-port") or definition.sidecar.port or (before["Port"] if before else 0)
+    held = []
+    if before and not supervisor.failure(unit):
+        held = _listeners(before["Port"], upstreams_of(before))
+    elif not before and was_added and is_started(supervisor, unit):  # the agent has lost its data
+        held = _listeners(sidecar_port, upstreams)
     sidecar_port = _choose_ports(api, definition, sidecar_port, {number for _, number in held})
     # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
-    record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
     with _recorded(directory, record, name if shared else api.token) as is_new_record:
         api.agent.register_service(definition.registration(sidecar_port), replace_checks=True)
     if shared or is_new_record:
