@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
-
-from msgspec.structs import replace
 
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
-from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpstream
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.rows.catalog import Upstream
-from raftstate.model.rows.intention import ENFORCE
 
 
 def mesh_upstreams(servers: Iterable[ExternalAuthz]) -> list[Upstream]:
@@ -47,14 +43,3 @@ def inbound_protocol(protocol: str, declared: str, servers: tuple[ExternalAuthz,
     if servers and protocol not in HTTP_PROTOCOLS:
         return declared or "http"
     return protocol
-
-
-def without_inbound_calls(sections: dict[str, Any]) -> dict[str, Any]:
-    """Return the sections for release 0.5.0, which cannot enforce external authorization.
-
-    Without a port, it rejects calls so that they go to other instances. The policy ends the calls in flight.
-    """
-    me: SidecarSelf | None = sections["self"]
-    if me is not None:
-        me = replace(me, local_port=0, plaintext_port=0, ports=())
-    return sections | {"self": me, "intentions": (), "default_allow": False, "mode": ENFORCE}

@@ -12,7 +12,6 @@ from node.agent.proxy_config.external_authz import local_upstreams, mesh_upstrea
 from node.agent.proxy_config.intended_upstreams import IntendedUpstreamsFeed
 from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.loops import without_loops
-from node.agent.proxy_config.older_proxies import without_named_ports, without_port_numbers
 from node.agent.proxy_config.preloading import PreloadingFeed
 from node.agent.proxy_config.transparent import TransparentFeed
 from node.backend.selection.proxy_mode import with_mode
@@ -70,13 +69,8 @@ class SidecarBuilder(ConfigBuilder):
                 self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
             )
         inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial
-        on_demand = self.transparent.upstreams(
-            settings, lambda item: self._upstream(item, partial), inputs if proxy.capabilities.clusters else None
-        )
-        if not proxy.capabilities.ports:
-            on_demand = [_at_default_ports(item) for item in on_demand]
-        if not (proxy.capabilities.ports or proxy.capabilities.is_envoy):
-            on_demand = [item and without_port_numbers(item) for item in on_demand]
+        on_demand = self.transparent.upstreams(settings, lambda item: self._upstream(item, partial), inputs)
+        on_demand = self.adapter.on_demand(on_demand)
         if self.transparent.wanted and not self._entries_loaded:  # the mode is not known yet
             on_demand = [None]
         return KindPart([*upstreams, *on_demand], sections)
@@ -95,8 +89,7 @@ class SidecarBuilder(ConfigBuilder):
         if not (port or self._further_ports(partial)):  # it accepts no calls
             servers = ()
         self._external_authz = servers
-        if self.cannot_authorize:
-            servers = ()
+        servers = self.adapter.authz_servers(servers)
         feeds = self._declared_upstreams() + self._authz_servers.update(mesh_upstreams(servers), port)
         return [*map(self._without_loops, self._configure(feeds, partial)), *local_upstreams(servers)]
 
@@ -135,8 +128,3 @@ class SidecarBuilder(ConfigBuilder):
             return 0
         app = self.proxy.app()
         return (app.port if app is not None else 0) or port
-
-
-def _at_default_ports(upstream: SidecarUpstream | None) -> SidecarUpstream | None:
-    """Adapt a Kubernetes route, which has no plan and is not built by `ConfigBuilder._upstream`."""
-    return without_named_ports(upstream) if upstream is not None and upstream.plan is None else upstream

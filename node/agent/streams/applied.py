@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.agent.proxy_config.feed import SentConfig
+from node.agent.proxy_config.sent import SentConfig
 from raftstate.model.proxy.applied_config import AppliedConfig, AppliedUpstream
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 
