@@ -106,7 +106,8 @@ def window(stream_id: int, credit: int) -> bytes:
 def frame_with_code(kind: int, stream_id: int, code: int, text: str, cause: str = "") -> bytes:
     """Return a REFUSE, RESET or GOAWAY frame; the text is truncated to fit."""
     suffix = b"\0" + cause.encode() if cause else b""
-    payload = bytes((code,)) + text.encode()[: MAX_CONTROL_BYTES - 1 - len(suffix)] + suffix
+    reason = text.encode().replace(b"\0", b"?")  # the text may quote an application, which must not set the cause
+    payload = bytes((code,)) + reason[: MAX_CONTROL_BYTES - 1 - len(suffix)] + suffix
     return frame(kind, stream_id, payload)
 
 

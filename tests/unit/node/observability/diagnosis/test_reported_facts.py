@@ -15,7 +15,7 @@ from node.observability.diagnosis.path import Path
 from node.observability.traffic import older
 from proxy.clusters.probe import probe_instance
 from proxy.identity import contexts
-from proxy.mux import ALPN_SMALL_WINDOWS
+from proxy.mux import ALPN_SMALL_WINDOWS, frames
 from raftstate.model.proxy.request_tests import RESET, ConnectionFault, RequestTests
 from raftstate.model.rows.intention import Intention, as_stored
 from tests.support.diagnosis.evidence import diagnose
@@ -102,3 +102,13 @@ async def test_an_injected_reset_is_recognized(monkeypatch, is_older_peer):
     assert pair_finding(counts.refused_by, cause)[0] == codes.FAULT_INJECTED.id
     if not is_older_peer:
         assert pair_finding(counts.refused_by, replace(cause, detail="not today"))[0] == codes.FAULT_INJECTED.id
+
+
+@pytest.mark.parametrize("text", ["the app sent \0injected", "é" * 2000], ids=["nul", "long"])
+@pytest.mark.parametrize("cause", ["", "ports"])
+def test_no_text_changes_the_cause_in_a_frame(text, cause):
+    ((_, _, payload),) = frames.FrameParser().feed(
+        frames.frame_with_code(frames.REFUSE, 1, frames.DENIED, text, cause)
+    )
+    _, reason = frames.decode_code_and_reason(payload)
+    assert frames.split_cause(reason)[1] == cause
