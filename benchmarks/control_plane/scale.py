@@ -81,7 +81,7 @@ class Agent:
         issue_node_cert(config.tls_dir, self.node, "client", config.datacenter)
         context = client_context(TlsFiles(config.tls_dir), self.node, ALPN_RPC)
         servers = KnownServers({server.name: server.rpc_endpoint for server in config.servers()})
-        self.link = Link(servers, context, config.datacenter, config.liveness, self)
+        self.link = Link(servers, lambda: context, config.datacenter, config.liveness, self)
         self.backend = RpcBackend(
             self.link, node=self.node, faults=FaultFilter(enabled=False), denial_note=str, on_exhausted=print
         )

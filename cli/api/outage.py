@@ -21,11 +21,6 @@ if TYPE_CHECKING:
     from node.observability.diagnosis.findings import Finding, Reason
 
 WAIT_S = 10.0
-_UNVERIFIED = (
-    "quorum",
-    "this agent is cut off, or its servers are down: the token cannot be checked now because no server responds",
-    "run lictor status on a server, and check the network between this host and the servers' RPC port",
-)
 
 
 def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | Reason | None:
@@ -61,7 +56,11 @@ def missing_leader(api: Api) -> Reason | None:
     try:
         status = _diagnosis(api)
     except UserFacingError as error:  # after a restart, an agent cannot even check the anonymous token
-        return Reason(*_UNVERIFIED) if error.reason == TOKEN_UNVERIFIED else None
+        if error.reason != TOKEN_UNVERIFIED:
+            return None
+        cause = str(error).removeprefix("Permission denied: ").removesuffix("; try again")
+        remedy = "run lictor status on a server, and check the network between this host and the servers' RPC port"
+        return Reason("quorum", f"this agent is cut off, or its servers are down: {cause}", remedy)
     reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in status["Troubles"])
     return next((reason for reason in reasons if reason.cause == "quorum"), None)
 

@@ -24,6 +24,16 @@ class Probes(Protocol):
         """Return the state of these servers, given by name."""
 
 
+class ProxyLineage(Protocol):
+    """Keeps a server that was wiped from reconfiguring the proxies that still run on its host."""
+
+    def text_for_proxies(self) -> str:
+        """Return what the proxies must remember; empty for nothing."""
+
+    def admit_proxy(self, remembered: str, *, is_local: bool) -> None:
+        """Raise NodeError if a running proxy must keep its configuration."""
+
+
 class Membership(msgspec.Struct, frozen=True):
     """The node's certificate, and its view of the servers."""
 
@@ -34,3 +44,5 @@ class Membership(msgspec.Struct, frozen=True):
     probes: Probes
     access_defaults: AccessDefaults
     """Those that the node has started with."""
+    proxy_lineage: ProxyLineage | None
+    """None on a client, which itself remembers its cluster."""

@@ -15,6 +15,7 @@ from node.backend.interface import Applied
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
 from node.backend.protocol.wire import OPERATOR, ApplyRequest, TokenVersions, Versions
+from node.backend.rpc.client import ClientConnection, dial
 from node.backend.state_reads.store_reads import StoreReads
 from node.config.settings import ClusterConfig, NodeConfig
 from node.lifecycle import Lifecycle
@@ -44,6 +45,8 @@ from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.lock_delays import LockDelayTimers
 from node.server.hosts.agent_reports import TokenRequirement
 from node.server.hosts.host_admission import HostAdmission
+from node.server.lineage.hosts import HostRefusals
+from node.server.lineage.recoveries import Recoveries
 from node.server.membership.elections import Elections
 from node.server.membership.leader_contact import EarlierWrites
 from node.server.membership.new_cluster import is_local_cluster
@@ -55,6 +58,7 @@ from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command
 from raftstate.state.machine import StateMachine
 from raftstate.state.store import Store
+from raftstate.transport.link import server_address
 
 # Writes, the feature level and the leader's duties call each other. A lambda looks up one that is created later.
 # ruff: noqa: PLW0108
@@ -107,10 +111,12 @@ class ServerCore:
         self.actions = Actions(self.store, self._apply)
         self.level = FeatureLevel(self.replica, self.peers, self._apply, self._operator, self.actions)
         self.lock_delays = LockDelayTimers(self.replica, lambda command: self.duties.write(command))
+        self.recoveries = Recoveries(self.replica, lambda command: self.duties.write(command), self._dial_any_cluster)
         self.backend = self._make_backend(federation, replication)
         self.handlers = self.backend.handlers
         self.datacenter = LocalDatacenter(config, self.backend, self._replication_token)
         self.duties: LeaderDuties = self._make_duties()
+        self.refusals = self._make_refusals()
 
         self.tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         self.tokens_required = TokenRequirement(self.store, self.backend.apply) if config.acl_enabled else None
@@ -193,6 +199,7 @@ class ServerCore:
             remote=lambda: federation().backends,
             node=self.node.name,
             datacenter=datacenter,
+            has_own_data=self.storage.has_data,
             host_id=host_id_of_file(self.storage.files.cert(replica.id)),
         )
 
@@ -232,6 +239,7 @@ class ServerCore:
             self.consensus.faults,
             self.level,
             self.audit_log.events,
+            self.recoveries,
             health=lambda: self.nodes.health(self.duties.stable_since(), self.consensus.monitor.stalled()),
             autopilot=self.nodes.autopilot_settings,
             names=self.nodes.server_names,
@@ -251,9 +259,27 @@ class ServerCore:
             elections=Elections(self.replica, self.consensus.peers, self._earlier_writes),
             responds_to_others=self.consensus.responds_to_others,
             is_secondary=self.is_secondary,
-            is_throwaway=is_local_cluster(config) or self.options.admission.policy.local_clients,
+            is_throwaway=self._is_throwaway(),
             first_token=initial_management_token(config, self.backend.host_id, self.replica.id, self.secrets.seal),
         )
+
+    def _is_throwaway(self) -> bool:
+        return is_local_cluster(self.config) or self.options.admission.policy.local_clients
+
+    def _make_refusals(self) -> HostRefusals:
+        return HostRefusals(
+            self.node.name,
+            self.store,
+            self.consensus.cluster_id,
+            is_caught_up=lambda: self.backend.lag.may_serve,
+            has_acls=self.config.acl_enabled,
+            is_throwaway=self._is_throwaway(),
+        )
+
+    async def _dial_any_cluster(self, address: str) -> ClientConnection:
+        context = self.consensus.discovery.context
+        blocked = self.consensus.faults.blocks
+        return await dial(server_address(address), context, self.config.datacenter, blocked=blocked)
 
     def _make_access(self) -> RpcAuthorizer | None:
         if self.tokens is None or self.tokens_required is None:

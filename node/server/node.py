@@ -22,6 +22,7 @@ from node.server.duties.install import install as install_duties
 from node.server.history.install import install as install_history
 from node.server.hosts.install import install as install_hosts
 from node.server.keys.install import install as install_keys
+from node.server.lineage.install import install as install_lineage
 from node.server.membership.install import install as install_membership
 from node.server.mesh_ca.install import install as install_mesh_ca
 from node.server.migration.install import install as install_migration
@@ -52,6 +53,7 @@ class ServerNode:
 
         install_backend(core)
         install_membership(core)
+        install_lineage(core)
         install_history(core)
         install_acl_management(core)
         self.external = install_duties(core)

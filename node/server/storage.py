@@ -29,6 +29,8 @@ class ServerStorage(msgspec.Struct, frozen=True, kw_only=True):
     cluster_key: bytes
     journal: Journal
     snapshots: SnapshotStore
+    has_data: bool
+    """Whether the server has started with Raft data."""
     recovery: Recovery | None
     rejoin: RejoinMarker
     marker: Marker | None
@@ -66,6 +68,7 @@ async def open_storage(config: ClusterConfig, node: NodeConfig) -> ServerStorage
         cluster_key=cluster_key,
         journal=journal,
         snapshots=snapshots,
+        has_data=bool(members),
         recovery=recovery,
         rejoin=rejoin,
         marker=marker,

@@ -26,6 +26,7 @@ from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder
 from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
+    LINEAGE_HEADER,
     NAMESPACED_HEADER,
     PID_HEADER,
     REPLACED_HEADER,
@@ -104,6 +105,7 @@ class UpdateStream:
         self.is_leaving = False
         """Whether the sidecar was deregistered, and is in its drain time."""
         self._configured = False
+        self._lineage = ""
         self._agent = agent
         self._stream_path = f"/v1/agent/connect/proxy/{_quote(sidecar_id)}/stream"
         self._ack_path = f"/v1/agent/connect/answer/{_quote(sidecar_id)}"
@@ -221,6 +223,8 @@ class UpdateStream:
         """Act on the sections that are not configuration, and return the others."""
         if update.leaving or update.registered is not None:
             self.is_leaving = bool(update.leaving)
+        if update.lineage is not None:
+            self._lineage = update.lineage
         if update.watch is not None:
             self._traffic.watch(update.watch)
             self._poll_failures()
@@ -229,7 +233,7 @@ class UpdateStream:
         if update.count_calls:
             self._traffic.wants_count = True
             self._send_fresh_ack()
-        return msgspec.structs.replace(update, watch=None, probes=None, leaving=None, count_calls=None)
+        return msgspec.structs.replace(update, watch=None, probes=None, leaving=None, count_calls=None, lineage=None)
 
     def _rejects_token(self, error: StreamRejected) -> bool:
         """Whether an error means that the token is not valid.
@@ -380,6 +384,7 @@ class UpdateStream:
             **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),
             **({SHARED_HEADER: "1"} if self._shared else {}),
             **({WRAPS_APP_HEADER: "1"} if self._wraps_app else {}),
+            **({LINEAGE_HEADER: self._lineage} if self._lineage else {}),
             **replaces,
         }
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 
 REASON_HEADER = "X-Lictor-Reason"
+ORIGINAL_HEADER = "X-Lictor-Original"
+"""After a restore: a server on which the snapshot's cluster still runs, percent-encoded."""
 OUTCOME_HEADER = "X-Lictor-Outcome"
 """Whether a failed write was applied: ``unknown`` or, for a restore, ``not-applied``."""
 

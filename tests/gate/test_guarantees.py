@@ -17,6 +17,8 @@ RAFT = "tests/simulation/test_slow_clusters.py"
 LAGGING = "tests/e2e/servers/test_lagging_server.py"
 DUTIES = "tests/unit/node/server/duties/test_leader_duties.py"
 TIMERS = "tests/unit/node/server/duties/test_lock_delays_and_request_expiry.py"
+CACHE = "tests/unit/node/agent/proxy_config/test_sidecar_cache.py"
+LAG = "tests/unit/node/server/backend/test_lag.py"
 REQUESTS = "tests/unit/raftstate/state/test_requests.py"
 TESTS = {
     "An acknowledged write is not lost": (
@@ -46,6 +48,10 @@ TESTS = {
     "Running agents and proxies follow a recovered cluster": (
         f"{CLUSTER}::test_everything_follows_the_cluster_after_an_outage",
     ),
+    "A restart takes no proxy back in time": (
+        f"{CACHE}::test_a_running_sidecar_gets_nothing_older_than_the_files",
+        f"{LAG}::test_a_starting_server_serves_the_leaders_state_until_it_has_caught_up",
+    ),
     "A follower that lags never takes an agent back in time": (
         "tests/unit/node/agent/servers/test_incarnation.py::test_nothing_changes_until_a_leader_confirms_it",
     ),
@@ -56,6 +62,9 @@ TESTS = {
     ),
     "A live node stays passing": (f"{CLUSTER}::test_only_dead_nodes_fail_on_a_slow_cluster",),
     "A lock has one holder": (f"{CLUSTER}::test_no_seed_violates_an_invariant",),
+    "`LockIndex` rises with each new holder": (
+        "tests/unit/raftstate/state/test_lock_indexes.py::test_the_next_holder_gets_a_higher_value",
+    ),
     "A session lasts for its TTL": (
         f"{DUTIES}::test_a_reelected_leader_gives_each_session_a_full_deadline",
         f"{DUTIES}::test_a_stalled_leader_blames_neither_nodes_nor_sessions",

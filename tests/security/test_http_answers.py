@@ -104,6 +104,7 @@ WRITES: list[tuple[str, str, Any]] = [
     ("DELETE", "/v1/connect/ca/external", None),
     ("POST", "/v1/agent/connect/authorize", {"Target": "api", "ClientCertURI": LEAF, "ClientCertSerial": "01"}),
     ("POST", "/v1/operator/raft/transfer-leader?id=server-1", None),
+    ("PUT", "/v1/operator/raft/take-hosts", None),
     ("PUT", "/v1/snapshot/failure", None),
     ("PUT", "/v1/snapshot/status", {"IntervalSeconds": 3600, "Encrypted": False}),
     ("PUT", "/v1/operator/keys/recovery", {"PublicKey": "CQ" + "A" * 41 + "="}),

@@ -180,9 +180,14 @@ def restore(args: Args) -> None:
                 progress.step = "Giving the servers the snapshot's keys"
                 import_missing_keys(api, escrowed_keys(key_states[0].escrow, key))
             blocks = snapshot_blocks(path, key, BLOCK_BYTES)
-            upload(api, progress, blocks, rereadable(path).stat().st_size, foreign=foreign)
+            original = upload(api, progress, blocks, rereadable(path).stat().st_size, foreign=foreign)
         progress.step = "Checking replication and links after the restore"
         echo(f"Restored snapshot of index {summary.header.index}")
+        if original:
+            note(
+                f"Note: the snapshot's cluster still runs on {original}, so this one is a copy, and gets none of its "
+                "hosts. To replace that cluster, stop its servers, and run here: lictor operator raft take-hosts"
+            )
         if ca_warning:
             note(f"Warning: {ca_warning}.")
         warn_after_restore(api, source, has_links=Links.name in tables)

@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Self
+from urllib.parse import unquote
 
 from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, UserFacingError
@@ -21,7 +22,7 @@ from cli.terminal.output import note
 from cli.terminal.progress import Progress
 from node.api.client.client import error_for
 from node.api.client.response import Response
-from raftstate.model.reason_codes import NO_PATH, OUTCOME_HEADER, REASON_HEADER
+from raftstate.model.reason_codes import NO_PATH, ORIGINAL_HEADER, OUTCOME_HEADER, REASON_HEADER
 from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 15.0
@@ -84,8 +85,11 @@ def stating_outcome() -> Iterator[None]:
         raise
 
 
-def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *, foreign: bool) -> None:
-    """Restore a snapshot. Raises UserFacingError: :class:`OutcomeUnknown` if it may have been applied."""
+def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *, foreign: bool) -> str:
+    """Restore a snapshot. Return a server on which its cluster still runs, if there is one.
+
+    Raises UserFacingError: :class:`OutcomeUnknown` if it may have been applied.
+    """
     is_sent = False
 
     def blocks() -> Iterator[bytes]:
@@ -125,6 +129,7 @@ def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *,
             ) from None
     if response.status != 200:
         raise _restore_error(response, is_sent=is_sent)
+    return unquote(response.headers.get(ORIGINAL_HEADER, ""))
 
 
 def _restore_error(response: Response[object], *, is_sent: bool) -> UserFacingError:

@@ -1585,6 +1585,7 @@ class ProbedServer(TypedDict):
     Error: str
     InOtherCluster: NotRequired[bool]
     IsPortClosed: NotRequired[bool]
+    Objection: NotRequired[str]
 
 
 class Problem(TypedDict):

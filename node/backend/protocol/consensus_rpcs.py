@@ -106,6 +106,8 @@ class ProbedServer(Wire, frozen=True):
     """Whether the node is a server, and has the data of another cluster than this one."""
     is_port_closed: bool = False
     """Whether its host has refused the connection. Mere silence may also be a pause or a partition."""
+    objection: str = ""
+    """Why the node does not follow this server's cluster; see `node.backend.protocol.lineage.Objection`."""
 
 
 class Renewal(Wire, frozen=True):

@@ -248,11 +248,11 @@ class RemoteBackend:
             async for chunk in chunks:
                 yield chunk
 
-    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> str:
         """See Backend.snapshot_restore."""
         body = self._wrap(wire.SNAPSHOT_RESTORE, RestoreRequest(foreign, caller_token.get()))
         async with self._route.bulk_connection(self.datacenter) as connection:
-            await transfer.upload(connection, wire.REMOTE, body, chunks)
+            return wire.running_original(await transfer.upload(connection, wire.REMOTE, body, chunks))
 
     # -- reads -----------------------------------------------------------------------------------------------------
 

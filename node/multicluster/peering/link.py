@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from node.backend.protocol.lineage import ancestor_ids
 from node.backend.protocol.wire import decode, encode
 from node.backend.rpc.client import ClientConnection, Handshake
 from node.backend.rpc.connection import FrameConnection
@@ -137,10 +138,19 @@ class PeerLink:
         read_at = max((connection.last_read_at for connection in self._connections), default=0.0)
         now = asyncio.get_running_loop().time()
         received_at = time.time() - (now - read_at) if read_at else self._heartbeat_at
-        sightings = {id: (item.server, now - item.until) for id, item in self.sightings.recent(now).items()}
+        seen = self.sightings.recent(now)
+        sightings = {id: (item.server, now - item.until) for id, item in seen.items()}
+        ancestors = {id: item.ancestors for id, item in seen.items()}
         is_up = self.best() is not None
         return LinkReport(
-            self._rtt_s, self._heartbeat_at, received_at, self._sent_at, self._acknowledged, is_up, sightings
+            self._rtt_s,
+            self._heartbeat_at,
+            received_at,
+            self._sent_at,
+            self._acknowledged,
+            is_up,
+            sightings,
+            ancestors,
         )
 
     # -- connections -----------------------------------------------------------------------------------------------
@@ -257,7 +267,9 @@ class PeerLink:
         self._replies[connection] = reply
         is_being_upgraded = reply.incarnation and not reply.is_upgraded  # it must not pass for two clusters
         if reply.known_leader and not (reply.deleted or is_being_upgraded):
-            self.sightings.record(reply.incarnation or OLDER_RELEASE, connection.peer.node, asked_at, loop.time())
+            self.sightings.record(
+                reply.incarnation or OLDER_RELEASE, connection.peer.node, asked_at, loop.time(), reply.ancestors
+            )
         if reply.is_copy:
             self._called_copy_at = loop.time()
         if reply != previous:
@@ -278,6 +290,7 @@ class PeerLink:
             replica.leader is not None,
             incarnation=replica.cluster_id,
             is_upgraded=bool(self._own.incarnation),
+            ancestors=ancestor_ids(self._own.local.lineage()),
         )
         is_followed = follows(self.row, heartbeat.incarnation)
         if is_followed:

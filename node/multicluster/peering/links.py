@@ -212,7 +212,8 @@ class PeerLinks:
                 entry.relay = next((item for item in reports if item[1].is_up), None)
                 for _, report in reports:
                     for incarnation, (server, age_s) in report.sightings.items():
-                        entry.link.sightings.record(incarnation, server, asked_at - age_s, loop.time())
+                        ancestors = report.ancestors.get(incarnation, ())
+                        entry.link.sightings.record(incarnation, server, asked_at - age_s, loop.time(), ancestors)
                 if had_relay != (entry.relay is not None):
                     entry.wake()
 

@@ -71,6 +71,8 @@ class HeartbeatReply(_Body, frozen=True):
     """Whether the responder regards the heartbeat's sender as a copy."""
     is_upgraded: bool = False
     """Whether all servers of the responder's cluster send their `Incarnation`."""
+    ancestors: tuple[Incarnation, ...] = ()
+    """The clusters that the responder's was recovered from."""
 
 
 class PeerRequest(_Body, frozen=True):
@@ -95,6 +97,8 @@ class LinkReport(_Body, frozen=True):
     is_up: bool = True
     sightings: dict[str, tuple[str, float]] = {}
     """By incarnation of the peer: the server that responded last, and how many seconds ago."""
+    ancestors: dict[str, tuple[str, ...]] = {}
+    """By incarnation of the peer: its `HeartbeatReply.ancestors`."""
 
 
 def fingerprint(description: PeerDescription | None) -> str:

@@ -64,6 +64,8 @@ class Verdict(msgspec.Struct, frozen=True):
         if not self.no_leader:
             return ""
         others = [probe for probe in self.probes if probe.node != self.observer]
+        if refused := [probe for probe in others if probe.objection]:
+            return f"{self.observer} does not follow {refused[0].node}, whose cluster {refused[0].objection}"
         if led := [probe.node for probe in others if probe.state is ServerState.HAS_LEADER]:
             return f"{self.observer} is cut off: the cluster has a leader according to {join_names(led)}"
         total = len(self.probes)

@@ -32,9 +32,18 @@ class ServerProbes:
     """Probes the servers that one node knows."""
 
     def __init__(
-        self, config: ClusterConfig, node: NodeConfig, backend: Backend, strays: Callable[[], Sequence[StrayServer]]
+        self,
+        config: ClusterConfig,
+        node: NodeConfig,
+        backend: Backend,
+        strays: Callable[[], Sequence[StrayServer]],
+        objections: Callable[[], Mapping[str, str]],
     ) -> None:
-        """``strays`` returns the servers that this node knows to belong to another cluster."""
+        """``strays`` returns the servers that this node knows to belong to another cluster.
+
+        ``objections`` returns why a client agent does not follow some servers, by address.
+        """
+        self._objections = objections
         self._strays = strays
         self._config = config
         self._node = node
@@ -70,7 +79,9 @@ class ServerProbes:
             known = await call_operator(self._backend, GetKnownServers())
         except NodeError:
             return ()
-        return await self._probe({row["Node"]: row["Address"] for row in known["Servers"]})
+        addresses = {row["Node"]: row["Address"] for row in known["Servers"]}
+        unknown = self._objections().keys() - addresses.values()  # as from retry_join
+        return await self._probe(addresses | {address: address for address in unknown})
 
     async def _probe(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
         config = self._config
@@ -81,7 +92,13 @@ class ServerProbes:
         probes = (probe_server(name, address, context, config.datacenter) for name, address in addresses.items())
         servers = sorted(await asyncio.gather(*probes), key=lambda server: server.node)
         foreign = {stray.address for stray in self._strays()}
-        return [replace(server, in_other_cluster=server.address in foreign) for server in servers]
+        objections = self._objections()
+        return [
+            replace(
+                server, in_other_cluster=server.address in foreign, objection=str(objections.get(server.address, ""))
+            )
+            for server in servers
+        ]
 
     async def watch_for_expulsion(self, on_change: Callable[[str], None]) -> None:
         """Report that this server was expelled, or "" once that is no longer so. Runs forever."""

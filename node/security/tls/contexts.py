@@ -102,6 +102,10 @@ class TlsFiles(msgspec.Struct, frozen=True):
         """The members that a server last saw; see `node.server.membership.remembered_members`."""
         return self.directory / f"{server}-members.json"
 
+    def lineage(self, client: str) -> Path:
+        """Return the file in which a client agent remembers its cluster. A new identity thus starts without one."""
+        return self.directory / f"{client}-lineage.json"
+
     def cert(self, node: str) -> Path:
         return self.directory / f"{node}.pem"
 

@@ -21,15 +21,18 @@ from node.backend.protocol.wire import encode
 from node.errors import BadRequest, Refused
 from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from raftstate.model.rows.kv import HISTORY_PURGE_KEY, INTERNAL_PREFIX
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY, INTERNAL_PREFIX, LINEAGE_KEY
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
 _decoder = msgspec.msgpack.Decoder(c.Batch)
 _kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
 _INTERNAL_BYTES = INTERNAL_PREFIX.encode()
-_RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY)
-"""Any key of the ring could seal a forged CA, and a purge that cannot be opened discards the whole history."""
+_RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY, LINEAGE_KEY)
+"""Any key of the ring could seal a forged CA, and a purge that cannot be opened discards the whole history.
+
+The lineage decides which hosts follow the cluster.
+"""
 
 
 def writes_reserved_key(encoded: bytes | msgspec.Raw) -> bool:

@@ -23,6 +23,7 @@ from node.observability.audit_log.events import Events
 from node.security.ca.key_ring import SealError
 from node.server.backend.leader_route import LeaderRoute, translate
 from node.server.backend.raft_servers import raft_servers
+from node.server.lineage.recoveries import RecoveredState, Recoveries
 from raftstate.errors import RaftError
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.model.rows.external_signer import ExternalSigner, external_signer, restore_warning
@@ -60,6 +61,7 @@ class OperatorHandlers:
         faults: FaultFilter,
         level: FeatureLevel,
         events: Events,
+        recoveries: Recoveries,
         *,
         health: Callable[[], rpcs.AutopilotHealth],
         autopilot: Callable[[], rpcs.AutopilotSettings],
@@ -77,6 +79,7 @@ class OperatorHandlers:
         self._names = names
         self._level = level
         self._events = events
+        self._recoveries = recoveries
         self.on_restored: Callable[[KVEntry | None], Awaitable[None]] | None = None
         """Called on the leader after a restore, with the backup's node CA."""
         self.around_restore: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
@@ -294,27 +297,30 @@ class OperatorHandlers:
 
     async def snapshot_restore(
         self, chunks: AsyncIterator[bytes], caller: Caller | None, *, forwarded: bool, foreign: bool = False
-    ) -> None:
-        """Send a snapshot to the leader, which replaces the cluster's state with it.
+    ) -> str:
+        """Send a snapshot to the leader, which replaces the cluster's state with it. See Backend.snapshot_restore.
 
         Raises Refused if the snapshot is from another cluster and ``foreign`` is not set, if its CA key cannot be
         used here, or if one of this cluster's servers is too old for its contents.
         """
         with nullcontext() if forwarded else self._events.restoring(caller):
-            await self._restore(chunks, caller, forwarded=forwarded, foreign=foreign)
+            return await self._restore(chunks, caller, forwarded=forwarded, foreign=foreign)
 
     async def _restore(
         self, chunks: AsyncIterator[bytes], caller: Caller | None, *, forwarded: bool, foreign: bool
-    ) -> None:
+    ) -> str:
         if self._replica.is_leader:
             outdated = await self._level.prepare_restore()
             machine = self._replica.machine
             assert isinstance(machine, StateMachine)
             before = _external_signer(machine.store)
             saved_node_ca: KVEntry | None = None
+            lineage = self._recoveries.current()
+            backup = RecoveredState((), {})
 
             def admit(restorer: Restorer) -> None:
-                nonlocal saved_node_ca
+                nonlocal saved_node_ca, backup
+                backup = RecoveredState.of(restorer.store)
                 saved_node_ca = restorer.store.kv.rows.get(NODE_CA_KEY)
                 self._level.admit_backup(restorer.store, outdated)
                 if not foreign:
@@ -338,11 +344,10 @@ class OperatorHandlers:
                 if warning := restore_warning(before, _external_signer(machine.store)):
                     log.warning("ca: %s", warning)
                 await self._finish_restore(saved_node_ca)
-            return
+            return await self._recoveries.after_restore(lineage, backup)
         connection = await self._leader_connection(forwarded)
-        await transfer.upload(
-            connection, wire.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign, caller=caller)), chunks
-        )
+        request = encode(RestoreRequest(foreign, caller=caller))
+        return wire.running_original(await transfer.upload(connection, wire.SNAPSHOT_RESTORE, request, chunks))
 
     async def _finish_restore(self, saved_node_ca: KVEntry | None) -> None:
         try:

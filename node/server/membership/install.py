@@ -67,4 +67,8 @@ async def _report_consensus(core: ServerCore, request: GetConsensus) -> Consensu
     names = core.nodes.server_names()
     ids = core.consensus.server_calls.unreachable(status.last_contact_s, asyncio.get_running_loop().time())
     addresses = {names.get(item.id, item.id): item.address for item in status.members if item.id in ids}
-    return replace(await core.consensus.monitor.report(request), unreachable=addresses)
+    report = await core.consensus.monitor.report(request)
+    strays = report.strays
+    if (rival := core.recoveries.rival) is not None and not any(server.is_leader for server in strays):
+        strays = (*(server for server in strays if server.address != rival.address), rival)
+    return replace(report, unreachable=addresses, strays=strays)

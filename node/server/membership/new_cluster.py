@@ -42,7 +42,7 @@ def refusal(config: ClusterConfig, node: NodeConfig) -> str:
     return (
         f"a cluster has run on these servers, but {node.data_dir} has no Raft data, and neither has any other "
         "server. The data disk is probably not mounted: mount it, and restart the agent. Only if the data is lost "
-        f"for good, start a new, empty cluster, which also stops mesh calls until you restore: {shlex.join(command)}"
+        f"for good, start a new, empty cluster, and then restore a backup: {shlex.join(command)}"
     )
 
 

@@ -31,6 +31,7 @@ def install(core: ServerCore, hosts: Hosts, external: ExternalChecks, is_overloa
         hosts.reports,
         core.access,
         core.audit_log.events,
+        core.refusals,
         server_calls=core.consensus.server_calls,
         median_time=core.consensus.clocks.median_s,
         clock_jump_s=core.trusted_time.jump_s,

@@ -15,6 +15,8 @@ RESERVED_PREFIX = "_lictor/"
 INTERNAL_PREFIX = "_lictor/internal/"
 """Keys under this prefix belong to the servers. Listings omit them unless they request this prefix."""
 EVENTS_PREFIX = RESERVED_PREFIX + "events/"
+LINEAGE_KEY = INTERNAL_PREFIX + "lineage"
+"""See `node.server.lineage.stored`."""
 HISTORY_PURGE_KEY = INTERNAL_PREFIX + "history-purge"
 
 

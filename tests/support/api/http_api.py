@@ -114,9 +114,10 @@ class SigningBackend(LocalBackend):
             raise self.away
         return self.ca.sign(csr_pem, service, instance)
 
-    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> str:
         self.restored_foreign = foreign
         self.restored = b"".join([chunk async for chunk in chunks])
+        return ""
 
     async def use_root(self) -> None:
         await self.apply(commands.SetCAConfig(config={"LeafCertTTL": "72h"}, trust_domain=TRUST_DOMAIN))

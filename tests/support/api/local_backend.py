@@ -234,13 +234,14 @@ class LocalBackend:
         async for piece in backup.save(self.machine, SnapshotHeader(self.machine.store.index, 1, {}, 0.0)):
             yield piece
 
-    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> str:
         """Replace the state."""
         decoder = SnapshotDecoder("the backup")
         self.machine.restore([chunk async for piece in chunks for chunk in decoder.feed(piece)])
         decoder.finish()
         self._index = self.machine.store.index
         self.watches.notify_all()
+        return ""
 
     async def close(self) -> None:
         """Stop following views."""

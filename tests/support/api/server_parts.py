@@ -13,6 +13,7 @@ from node.observability.audit_log.events import Events
 from node.server.backend.admission import Admission
 from node.server.backend.agent_writes import write_if_authorized
 from node.server.backend.writes import ServerWrites
+from node.server.lineage.hosts import HostRefusals
 from node.server.rpc.methods import ServerRpc
 from node.server.rpc.server_calls import ServerCalls
 from raftstate.model.levels import LEVEL
@@ -55,6 +56,14 @@ def server_rpc(*parts: Any) -> ServerRpc:
     return ServerRpc(
         *parts,
         Events(actors(), None),
+        HostRefusals(
+            "server-1",
+            cache(lambda: StateMachine().store),
+            str,
+            is_caught_up=lambda: True,
+            has_acls=False,
+            is_throwaway=True,
+        ),
         server_calls=ServerCalls(),
         median_time=time.time,
         clock_jump_s=lambda: 0.0,

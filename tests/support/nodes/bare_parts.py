@@ -47,8 +47,9 @@ def membership_of(member: ServerNode | ClientNode, config: ClusterConfig) -> Mem
         member.certificate if isinstance(member, ClientNode) else None,
         member.renewal,
         member.node_warnings,
-        ServerProbes(config, member.node, member.backend, tuple),
+        ServerProbes(config, member.node, member.backend, tuple, dict),
         access_defaults(config, is_server=member.node.is_server),
+        None if isinstance(member, ClientNode) else member.core.refusals,
     )
 
 

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Annotated
+from urllib.parse import quote
 
 import msgspec
 from aiohttp import web
@@ -24,7 +25,7 @@ from node.backend.protocol.key_rpcs import GetProtection, ProtectionStatus, Reco
 from node.backend.rpc.transfer import Outgoing
 from node.errors import NodeError, Stopped, TimedOut, UnknownOutcome, Unreachable
 from raftstate.errors import SnapshotDamaged
-from raftstate.model.reason_codes import OUTCOME_HEADER
+from raftstate.model.reason_codes import ORIGINAL_HEADER, OUTCOME_HEADER
 from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 from raftstate.model.wire import Wire
 
@@ -86,10 +87,10 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     try:
         await _authorize_at_leader(ctx, request)
         async with _time_limit():
-            await ctx.unfiltered.snapshot_restore(chunks, foreign=foreign in ("", "true"))
+            original = await ctx.unfiltered.snapshot_restore(chunks, foreign=foreign in ("", "true"))
     except NodeError as error:
         return _restore_error(error, ctx.datacenter, is_sent=chunks.has_ended)
-    return empty()
+    return empty({ORIGINAL_HEADER: quote(original)} if original else None)
 
 
 async def _authorize_at_leader(ctx: Context, request: web.Request) -> None:

@@ -104,6 +104,8 @@ def run_endpoint(
 
 async def _attempt(ctx: Context, endpoint: Endpoint, request: web.Request, secret: str) -> web.StreamResponse:
     route = endpoint.route
+    if route.precondition is not None:
+        route.precondition(ctx, request)
     bearer = await identify(ctx, route, request, secret)
     visible = authorize(ctx, route, request, bearer)
     work = admit(ctx, endpoint, request, bearer)

@@ -125,6 +125,18 @@ async def test_a_running_sidecar_gets_nothing_from_the_files(tmp_path: Path, ser
         assert not await sections(await opened(node)) & {"Intentions", "Upstreams"}
 
 
+async def test_a_running_sidecar_gets_nothing_older_than_the_files(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        await run_once(node, servers)
+    servers.stop()
+    servers.is_behind = True
+    async with agent(tmp_path, servers) as node:
+        stream = await opened(node)
+        assert "Intentions" not in await sections(stream)
+        servers.resume()
+        assert len(await section(stream, "Intentions")) == 1
+
+
 async def test_keys_are_removed_when_they_are_no_longer_needed(tmp_path: Path, servers: Servers) -> None:
     async with agent(tmp_path, servers, cache_retention_s=0.1) as node:
         made = await run_once(node, servers)

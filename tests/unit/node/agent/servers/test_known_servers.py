@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from node.agent.servers.known_servers import KnownServers
+from node.backend.protocol.lineage import Belonging
 
 CONFIGURED = {"a": "192.0.2.1:8300", "b": "192.0.2.2:8300"}
 
@@ -14,9 +15,9 @@ def test_learned_servers_survive_a_restart_and_are_tried_before_those_of_the_con
     known = KnownServers(CONFIGURED, path)
     assert known.candidates() == list(CONFIGURED.items())
     learned = {"b": "192.0.2.2:8300", "c": "192.0.2.3:8300"}
-    assert known.learn(learned)
-    assert not known.learn(dict(learned))
-    assert not known.learn({})
+    assert known.learn(learned, Belonging())
+    assert not known.learn(dict(learned), Belonging())
+    assert not known.learn({}, Belonging())
     known.save()
 
     again = KnownServers(CONFIGURED, path)
@@ -28,3 +29,15 @@ def test_a_damaged_file_falls_back_to_the_configured_servers(tmp_path: Path) -> 
     path = tmp_path / "servers.json"
     path.write_text("{torn")
     assert KnownServers(CONFIGURED, path).current() == CONFIGURED
+
+
+def test_the_cluster_is_remembered_with_the_identity_and_for_an_older_release(tmp_path: Path) -> None:
+    path = tmp_path / "servers.json"
+    identity = tmp_path / "lineage.json"
+    belonging = Belonging(("old", "new/1"), is_guarded=True)
+    known = KnownServers(CONFIGURED, path, identity)
+    assert known.learn(CONFIGURED, belonging)
+    known.save()
+    assert KnownServers(CONFIGURED, tmp_path / "empty" / "servers.json", identity).belonging == belonging
+    identity.unlink()
+    assert KnownServers(CONFIGURED, path, identity).belonging == Belonging(("new",))

@@ -29,7 +29,7 @@ class SlowToAccept(ServerLink):
     def __init__(self) -> None:
         servers = KnownServers({f"server-{n}": f"127.0.0.1:{n}" for n in (1, 2, 3)})
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        super().__init__(servers, context, "dc1", Liveness(), link_owner())
+        super().__init__(servers, lambda: context, "dc1", Liveness(), link_owner())
         self.given: list[float] = []
         self.served = asyncio.Event()
 

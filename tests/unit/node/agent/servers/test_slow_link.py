@@ -37,7 +37,7 @@ async def connected(directory: Path, methods: Methods, *, old_server: bool = Fal
             ends.listener.context.set_alpn_protocols([ALPN_RPC])
         servers = KnownServers({"server-1": f"127.0.0.1:{ends.port}"})
         link = LinkWithoutHeartbeats(
-            servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner()
+            servers, lambda: client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner()
         )
         link.start()
         try:
@@ -135,7 +135,9 @@ async def test_a_busy_server_is_not_mistaken_for_one_that_rejects_the_agent(
     monkeypatch.setattr(server_link, "OVERLOADED_S_MIN", 0.01)
     async with rpc_ends(tmp_path, Methods()) as ends:
         servers = KnownServers({"server-1": f"127.0.0.1:{ends.port}"})
-        link = ServerLink(servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner())
+        link = ServerLink(
+            servers, lambda: client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner()
+        )
         link.start()
         try:
             await eventually(lambda: attempts > server_link.REJECTIONS_BEFORE_WARNING)
@@ -156,7 +158,7 @@ async def test_snapshots_survive_the_loss_of_the_shared_connection(tmp_path: Pat
     async def restore(call: Call) -> bytes:
         async for chunk in call.upload():
             restored.extend(chunk)
-        return b""
+        return wire.encode(True)
 
     methods.add_stream(wire.SNAPSHOT_SAVE, halves)
     methods.add(wire.SNAPSHOT_RESTORE, restore)

@@ -9,13 +9,15 @@ from node.multicluster.peering.own_cluster import chosen
 from raftstate.model.rows.peering import ACTIVE, INCARNATIONS_MAX, OLDER_RELEASE, Peering
 
 
-def after(timeline: str) -> Peering:
+def after(timeline: str, **ancestors: str) -> Peering:
     """Each word is one second, and has a letter for each cluster that is alive in it; ``o`` sends no ID."""
     row, sightings = Peering("us", "1", ACTIVE), Sightings()
     for second, alive in enumerate(timeline.split()):
         for position, id in enumerate(alive.strip("-")):
             at = second + position / 10
-            sightings.record(OLDER_RELEASE if id == "o" else id, "server", at, at + 0.01)
+            sightings.record(
+                OLDER_RELEASE if id == "o" else id, "server", at, at + 0.01, tuple(ancestors.get(id, ""))
+            )
             row = after_sightings(row, sightings.recent(at + 0.01), at + 0.01)
     return row
 
@@ -36,6 +38,20 @@ def after(timeline: str) -> Peering:
 )
 def test_the_oldest_live_incarnation_is_followed(timeline: str, followed: str, copies: str) -> None:
     row = after(timeline)
+    assert ([id for id in "abc" if follows(row, id)], row.copies) == ([followed], tuple(copies))
+
+
+@pytest.mark.parametrize(
+    ("timeline", "followed", "copies"),
+    [
+        ("a b b b b b b b b b ab ab", "b", "a"),
+        ("a b b b b b b b b b a a a a a a a a a", "b", "a"),
+        ("a b b b b b - - - - - - c c c c c a a a a a a b b b b b b", "c", "ab"),
+        ("a ab ab", "a", "b"),
+    ],
+)
+def test_an_incarnation_that_a_recovery_has_replaced_is_not_followed_again(timeline, followed, copies) -> None:
+    row = after(timeline, b="a", c="ab")
     assert ([id for id in "abc" if follows(row, id)], row.copies) == ([followed], tuple(copies))
 
 

@@ -30,8 +30,18 @@ def follower() -> tuple[ServerBackend, SimpleNamespace]:
     store_reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
     writes = server_writes(replica, route)
     backend = ServerBackend(
-        cast(Any, replica), route, store_reads, writes, unused, unused, remote=unused, node="s1", datacenter="dc1"
+        cast(Any, replica),
+        route,
+        store_reads,
+        writes,
+        unused,
+        unused,
+        remote=unused,
+        node="s1",
+        datacenter="dc1",
+        has_own_data=True,
     )
+    backend.lag._start_index = 5
     return backend, replica
 
 

@@ -12,11 +12,11 @@ import pytest
 
 from node.backend.interface import ViewEvent
 from node.backend.protocol.wire import QueryReply, QueryRequest, decode, encode
-from node.errors import Busy, TimedOut, Unreachable
+from node.errors import Busy, NoLeader, TimedOut, Unreachable
 from node.server.backend import backend as module
 from node.server.backend.backend import POLL_S, ServerBackend
 from node.server.backend.handed_over_streams import RETRY_S
-from node.server.backend.lag_monitor import BEHIND_AFTER_S, INTERVAL_S
+from node.server.backend.lag_monitor import BEHIND_AFTER_S, INTERVAL_S, LEADER_SEARCH_S
 from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack
 from tests.support.timing.virtual_time import in_virtual_time
@@ -27,9 +27,12 @@ NOTICED_S = 2 * INTERVAL_S + BEHIND_AFTER_S + 0.1
 class Follower:
     """A server's backend, and in one object its replica, its state, its route and the leader."""
 
-    def __init__(self):
+    is_leader = False
+
+    def __init__(self, *, leader_index=5, has_own_data=True):
         self.applied_index = 5
-        self.leader_index = 5
+        self.leader_index = leader_index
+        self.leader = "s1"
         self.seen_index = 0
         self.error = None
         self.is_omitted = False
@@ -38,7 +41,7 @@ class Follower:
         self.source = self
         seen = SimpleNamespace(required_for=lambda name: self.seen_index)
         parts = (self, self, self, SimpleNamespace(seen=seen), None, None)
-        self.backend = ServerBackend(*parts, remote=None, node="s2", datacenter="dc1")
+        self.backend = ServerBackend(*parts, remote=None, node="s2", datacenter="dc1", has_own_data=has_own_data)
         self.lag = self.backend.lag
 
     async def wait_applied(self, index, timeout_s):
@@ -46,7 +49,7 @@ class Follower:
             await asyncio.sleep(timeout_s)
             raise RaftError("timed out")
 
-    async def barrier(self, mode, timeout_s):
+    async def barrier(self, mode, timeout_s=5):
         return SimpleNamespace(index=self.applied_index, known_leader=True, last_contact_ms=7)
 
     def start(self, name, params):
@@ -95,8 +98,7 @@ class Follower:
 
 
 @asynccontextmanager
-async def following():
-    server = Follower()
+async def starting(server):
     monitor = asyncio.create_task(server.lag.run())
     try:
         yield server
@@ -104,6 +106,38 @@ async def following():
     finally:
         monitor.cancel()
         await asyncio.wait([monitor])
+
+
+@asynccontextmanager
+async def following():
+    async with starting(Follower()) as server:
+        await asyncio.sleep(0)
+        yield server
+
+
+@in_virtual_time
+async def test_a_starting_server_serves_the_leaders_state_until_it_has_caught_up():
+    async with starting(Follower(leader_index=9)) as server:
+        events = server.backend.subscribe("kv.get")
+        index, event = await asyncio.gather(server.stale_index(), anext(events))
+        assert (index, event.index) == (9, 9)
+        with pytest.raises(TimedOut, match="still copying"):
+            await server.lag.require_serving()
+        server.applied_index = 9
+        await server.lag.require_serving()
+        await events.aclose()
+
+
+@pytest.mark.parametrize("has_own_data", [True, False])
+@in_virtual_time
+async def test_a_starting_server_without_a_leader_serves_only_data_that_it_has_started_with(has_own_data):
+    server = Follower(has_own_data=has_own_data)
+    server.leader = None
+    server.error = NoLeader()
+    async with starting(server):
+        assert not server.lag.may_serve
+        await asyncio.sleep(LEADER_SEARCH_S + 0.1)
+        assert server.lag.may_serve == has_own_data
 
 
 @in_virtual_time

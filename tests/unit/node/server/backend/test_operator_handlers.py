@@ -84,6 +84,7 @@ def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Le
         cast(Any, None),
         cast(Any, None),
         Events(actors(), None),
+        cast(Any, None),
         health=dict,
         autopilot=dict,
         dead_servers=lambda: DeadServers(lambda: StateMachine().store, cast(Any, None)),

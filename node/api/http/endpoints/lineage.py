@@ -1,0 +1,19 @@
+"""Which cluster the hosts follow; see `node.backend.protocol.lineage`."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from node.api.http.requests.context import OPERATOR_WRITE, Context, Routes
+from node.api.http.responses.respond import empty
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import TakeHosts
+
+routes = Routes("operator", write=OPERATOR_WRITE)
+
+
+@routes.add("PUT", "/v1/operator/raft/take-hosts")
+async def take_hosts(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Let hosts that reach none of their own servers follow this cluster (Lictor extension)."""
+    await call_operator(ctx.backend, TakeHosts())
+    return empty()

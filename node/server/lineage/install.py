@@ -1,0 +1,13 @@
+"""Installs the upkeep of the lineage, and the command that takes the hosts."""
+
+from __future__ import annotations
+
+from node.backend.protocol.operator_rpcs import TakeHosts
+from node.jobs import ServerJob
+from node.server.core import ServerCore
+
+
+def install(core: ServerCore) -> None:
+    """Add the RPC and the job."""
+    core.handlers.add(TakeHosts, core.recoveries.take_hosts)
+    core.lifecycle.add_job(ServerJob.LINEAGE, core.recoveries.run)

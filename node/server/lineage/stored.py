@@ -1,0 +1,49 @@
+"""The lineage in the replicated state."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+
+import msgspec
+
+from node.backend.protocol.lineage import Lineage, of_state
+from raftstate.model.rows.kv import LINEAGE_KEY
+from raftstate.state.commands import KVSet
+from raftstate.state.store import Store
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of `LINEAGE_KEY`, in JSON. Every release can store that, so it needs no feature level."""
+
+    lineage: Lineage = ()
+    former_servers: Mapping[str, str] = {}
+    """The addresses of the servers that the last recovery has replaced, by name."""
+    recovered_at: float = 0.0
+    """In seconds since the epoch."""
+
+
+def record_in(store: Store) -> Record:
+    """Return the stored record; an empty one if there is none."""
+    row = store.kv.rows.get(LINEAGE_KEY)
+    return _decoded(row.value or b"") if row is not None else Record()
+
+
+def lineage_of(store: Store, cluster_id: str) -> Lineage:
+    """Return a cluster's lineage, even if no leader has stored it yet. It is empty while the ID is unknown."""
+    if not cluster_id:
+        return ()
+    return of_state(record_in(store).lineage, cluster_id, is_new=not store.ca_roots.rows)
+
+
+def storing(record: Record) -> KVSet:
+    """Return the write that stores a record."""
+    return KVSet(LINEAGE_KEY, msgspec.json.encode(record))
+
+
+@lru_cache(maxsize=4)
+def _decoded(value: bytes) -> Record:
+    try:
+        return msgspec.json.decode(value, type=Record)
+    except msgspec.DecodeError:  # up to 0.10.0, a client could write this key
+        return Record()

@@ -1,0 +1,141 @@
+"""Which cluster a host follows after each kind of recovery, and after each kind of mistake."""
+
+from __future__ import annotations
+
+import random
+from itertools import count
+
+import pytest
+
+from node.backend.protocol.lineage import (
+    ANY,
+    NAMES_MAX,
+    Belonging,
+    Objection,
+    after_following,
+    after_recovery,
+    after_taking_hosts,
+    ancestor_ids,
+    may_continue,
+    objection,
+    of_state,
+)
+
+REPLACED, UNRELATED = Objection.REPLACED, Objection.UNRELATED
+
+
+def lineage(text):
+    """``*`` is `ANY`."""
+    return tuple(ANY if name == "*" else name for name in text.split())
+
+
+def host(*followed, is_guarded=True):
+    own = Belonging()
+    for text in followed:
+        own = after_following(own, lineage(text), is_guarded=is_guarded)
+    return own
+
+
+@pytest.mark.parametrize(
+    ("followed", "offered", "expected"),
+    [
+        pytest.param([], "a", None, id="a new host"),
+        pytest.param(["a"], "e", UNRELATED, id="empty servers"),
+        pytest.param(["a"], "a b", None, id="a recovery"),
+        pytest.param(["a"], "a b c", None, id="two recoveries that the host has missed"),
+        pytest.param(["a", "a b"], "a", REPLACED, id="an abandoned majority"),
+        pytest.param(["a b"], "a", REPLACED, id="an abandoned majority that the host has never followed"),
+        pytest.param(["* a", "* a b"], "* a", REPLACED, id="an abandoned majority of an older release"),
+        pytest.param(["a", "a b"], "a c", None, id="a second rebuild from an older backup"),
+        pytest.param(["s"], "p s", None, id="a foreign backup in the own cluster"),
+        pytest.param(["s", "p s"], "s", None, id="disks reverted to before that restore"),
+        pytest.param(["a"], "* b", None, id="a backup of an older release"),
+        pytest.param(["a"], "e * e/1", None, id="empty servers that take the hosts"),
+        pytest.param(["a", "a b"], "a * a/1", None, id="old servers that take the hosts"),
+        pytest.param(["a", "a b", "a * a/1"], "a b", REPLACED, id="the servers that have lost them"),
+        pytest.param(["a", "a b", "a * a/1"], "a * a/1 b", None, id="the same forced recovery again"),
+    ],
+)
+def test_a_guarded_host(followed, offered, expected):
+    assert objection(host(*followed), lineage(offered)) == expected
+
+
+def test_a_host_without_acls_or_a_mesh_follows_a_wipe_and_its_undoing_but_not_a_replaced_cluster():
+    assert objection(host("a", is_guarded=False), ("e",)) is None
+    assert objection(host("a", "e", is_guarded=False), ("a",)) is None
+    assert objection(host("a", "a b", is_guarded=False), ("a",)) == REPLACED
+
+
+def test_a_host_stays_guarded():
+    assert after_following(host("a"), ("a",), is_guarded=False).is_guarded
+
+
+@pytest.mark.parametrize(("offered", "is_followed"), [("a b", True), ("e", False), ("* b", False), ("z c", False)])
+def test_a_running_server_is_left_only_for_its_successor(offered, is_followed):
+    own = host("z a", is_guarded=False)
+    assert (objection(own, lineage(offered), is_own_running=True) is None) == is_followed
+
+
+@pytest.mark.parametrize(
+    ("stored", "is_new", "expected"),
+    [("", True, "b"), ("", False, "* b"), ("a", False, "a b"), ("a b/1", False, "a b/1"), ("b a", False, "a b")],
+)
+def test_the_lineage_of_a_state_ends_in_its_cluster(stored, is_new, expected):
+    assert of_state(lineage(stored), "b", is_new=is_new) == lineage(expected)
+
+
+@pytest.mark.parametrize(
+    ("before", "backup", "expected"),
+    [("e", "a", "a e"), ("a b", "a", "a b"), ("a * a/1", "a", "a * a/1"), ("e", "", "* e"), ("a", "a b", "a b a/x")],
+)
+def test_a_restore_keeps_what_both_sides_know(before, backup, expected):
+    assert after_recovery(lineage(before), lineage(backup), "x") == lineage(expected)
+
+
+@pytest.mark.parametrize(
+    ("running", "backup", "expected"),
+    [
+        ("a", "a", True),
+        ("a b", "a", True),
+        ("e", "a", False),
+        ("* e", "* a", False),
+        ("* a", "", True),
+        ("e", "", False),
+    ],
+)
+def test_only_the_backups_own_cluster_makes_a_copy(running, backup, expected):
+    assert may_continue(lineage(running), lineage(backup)) == expected
+
+
+def test_ancestors_are_other_clusters():
+    assert ancestor_ids(lineage("* a a/1 b b/2")) == ("a",)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_host_follows_every_recovery_and_never_returns(seed):
+    rng = random.Random(seed)
+    ids = map(str, count())
+    current = (next(ids),)
+    own = after_following(Belonging(), current, is_guarded=True)
+    left = []
+    for step in range(NAMES_MAX // 2 - 1):
+        left.append(current)
+        backup = rng.choice(left)
+        current = rng.choice([
+            after_recovery((next(ids),), backup, str(step)),
+            after_recovery(current, backup, str(step)),
+            after_taking_hosts(rng.choice([backup, (next(ids),)]), str(step)),
+        ])  # fmt: skip
+        assert objection(own, current) is None
+        own = after_following(own, current, is_guarded=True)
+        others = [old for old in left if old[-1].partition("/")[0] != own.cluster_id]
+        assert {objection(own, old) for old in others} <= {REPLACED}
+
+
+def test_repeated_commands_do_not_grow_a_lineage_without_bound():
+    current = ("a",)
+    own = Belonging()
+    for step in range(200):
+        current = after_taking_hosts(current, str(step))
+        own = after_following(own, current, is_guarded=True)
+    assert (len(current), len(own.names), current[0]) == (NAMES_MAX, NAMES_MAX, "a")
