@@ -16,7 +16,7 @@ from proxy.mux.session import KEEPALIVE_S, MuxSession
 from proxy.net.small_segments import has_small_segments
 from raftstate.model.proxy.sidecar import key_of
 from raftstate.model.rows.mesh_gateway import REMOTE, GatewayPath, RoutedName
-from tests.support.promises import eventually
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming
 from tests.support.sidecars.stalls import Path
 from tests.support.timing.loops import with_mesh
@@ -116,6 +116,25 @@ async def test_a_silent_peer_gets_one_handshake_however_many_calls_wait(mesh: Me
     await waiting
     assert await asyncio.gather(*(client.ask() for _ in range(10))) == [b"near\n"] * 10
     assert near.connections == 2
+
+
+@with_mesh
+async def test_a_held_call_outlasts_the_handshake_of_an_earlier_one(mesh: Mesh) -> None:
+    near = await backend(mesh, "near")
+    pool, key = (await caller(mesh, near)).sidecar.context.pool, key_of(near.endpoint)
+    session = await pool.connect(key)
+    near.passing.clear()
+    session._keepalive()
+    await eventually(lambda: bool(pool.reconnector.unresponsive))
+    pool._peers[key].policy.refund_replacement(through_gateways=False)
+    first = asyncio.ensure_future(pool.connect(key, 1.0))
+    await eventually(lambda: pool._peers[key].dialing is not None)
+    held = asyncio.ensure_future(pool.connect(key, PATIENCE_S))
+    with pytest.raises(ConnectFailed, match="did not respond"):
+        await first
+    await eventually(lambda: pool._peers[key].dialing is None)
+    near.passing.set()
+    assert isinstance(await held, MuxSession)
 
 
 @with_mesh
