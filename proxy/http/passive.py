@@ -43,6 +43,14 @@ STREAMS_MAX: Final = 10_000
 """Maximum number of tracked requests per connection."""
 
 
+def status_in(data: Data) -> int:
+    """Return the status of the HTTP/1 response that begins with ``data``; 0 if it is something else."""
+    if isinstance(data, bytes) and data.startswith(_OK):
+        return 200
+    line = bytes(data[:12])
+    return _CODES.get(line[9:], 0) if line.startswith(b"HTTP/1.") else 0
+
+
 class PassiveHttpCounter:
     """Counts the requests on one connection.
 
@@ -112,9 +120,8 @@ class PassiveHttpCounter:
                 self._end_abandoned()
             return True
         while True:
-            line = bytes(data[:12])
-            code = _CODES.get(line[9:])
-            if code is None or line[:7] != b"HTTP/1.":
+            code = status_in(data)
+            if not code:
                 return False
             if code >= 200 or code == 101:
                 self._waiting = False

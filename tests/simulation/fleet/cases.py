@@ -48,6 +48,8 @@ class Fleet:
     rate: float
     callers: int = 1
     is_tcp: bool = False
+    shows_statuses: bool = False
+    """Whether its TCP connections carry HTTP/1."""
     is_regular: bool = False
     """Whether calls arrive at fixed intervals, and not at random."""
     is_idempotent: bool = False

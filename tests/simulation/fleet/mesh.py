@@ -108,6 +108,11 @@ class Mesh:
         if reply.status not in (REFUSED, NO_RESPONSE, GAVE_UP):
             at = min(reply.at, reply.greeted_at)
             heapq.heappush(self._events, (at, next(self._order), instance.stats.record_first_bytes, ()))
+            if self._fleet.shows_statuses:
+                arguments = instance.standing, reply.status, self._calls[number].at
+                heapq.heappush(
+                    self._events, (at, next(self._order), instance.owner.shares.record_first_status, arguments)
+                )
 
     def _disconnected(self, number: int, status: int, cluster: Cluster, instance: Instance, tried: set[Key]) -> None:
         instance.active -= 1

@@ -19,13 +19,17 @@ from tests.simulation.fleet.situations import SITUATIONS
 FOUND: dict[str, Case] = {
     "a quick redirect": Fleet((App(), App(fault="wrong", status=302)), rate=20, disturbance_s=15),
     "a database that is starting": Fleet((App(30), App(fault="wrong", status=200)), rate=10, is_tcp=True),
-    "a TCP instance that fails at once, after both were quick": Fleet(
-        (App(0.003, fault="slow", degree=300), App(0.003, fault="wrong")),
-        rate=10,
-        is_tcp=True,
-        warm_s=5,
-        disturbance_s=30,
-    ),
+    **{
+        f"an HTTP app behind tcp that responds with {status} at once, after both were quick": Fleet(
+            (App(0.003, fault="slow", degree=300), App(0.003, fault="wrong", status=status)),
+            rate=10,
+            is_tcp=True,
+            shows_statuses=True,
+            warm_s=5,
+            disturbance_s=30,
+        )
+        for status in (404, 500)
+    },
     "a distant instance whose capacity is needed": Fleet(
         (App(0.3, workers=8), App(0.3, 0.6, workers=8)), rate=34, is_regular=True, when_full=500
     ),

@@ -71,6 +71,17 @@ def test_long_tcp_connections_do_not_count_against_their_instance():
     assert shares.explain(group) == ["", ""]
 
 
+def test_a_quick_tcp_instance_takes_over_from_one_that_has_turned_slow():
+    shares, quick, slow = Shares(), Standing(), Standing()
+    for item in quick, slow:
+        connect(shares, item, 20, 0.002)
+    shares.update([quick, slow], [], 0.0)
+    connect(shares, slow, 5, 3.0)
+    shares.update([quick, slow], [], 1.0)
+    assert quick.is_typical
+    assert not shares.doubts_receiver(slow, quick)
+
+
 def test_short_tcp_connections_are_trusted_if_the_other_instance_hangs():
     shares = Shares()
     quick = Standing()
