@@ -15,6 +15,7 @@ from raftstate.model.proxy.normalization import RequestNormalization
 from raftstate.model.proxy.plan import Plan, RouterNode, SplitterNode
 from raftstate.model.proxy.sidecar import SidecarSelf
 
+GUARD = "ext-authz-guard"
 OWN_REPLY: EnvoyConfig = {"filter": {"response_flag_filter": {"flags": ["UAEX"]}}}
 """The local reply mapper that leaves the server's denial unchanged."""
 _CALLER = {"key": CALLER_HEADER, "value": "%DOWNSTREAM_PEER_URI_SAN%"}
@@ -66,7 +67,7 @@ def _guard(servers: Iterable[ExternalAuthz]) -> EnvoyConfig:
     overrides = lua.set_of(name.decode() for name in OVERRIDE_HEADERS)
     identity = lua.set_of({name for item in servers for name in item.identity_headers})
     code = f"local override_headers = {overrides}\nlocal identity_headers = {identity}\n{_GUARD}"
-    return {"name": "ext-authz-guard", "typed_config": lua.filter_config(code)}
+    return {"name": GUARD, "typed_config": lua.filter_config(code)}
 
 
 def _cluster_of(settings: ExternalAuthz, snapshot: Snapshot) -> str:

@@ -5,12 +5,22 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from node.api.envoy.types import LUA_TYPE, EnvoyConfig
+from node.api.envoy.types import LUA_TYPE, EnvoyConfig, typed
 
 
 def filter_config(code: str) -> EnvoyConfig:
     """Return the configuration of a filter that runs ``code``."""
     return {"@type": LUA_TYPE, "default_source_code": {"inline_string": code}}
+
+
+def code_of(config: EnvoyConfig) -> str:
+    """Reverse `filter_config`; empty for a filter without code."""
+    return str(config.get("default_source_code", {}).get("inline_string", ""))
+
+
+def route_config(code: str) -> EnvoyConfig:
+    """Return the part of a route configuration that gives a filter its code."""
+    return typed("envoy.extensions.filters.http.lua.v3.LuaPerRoute", source_code={"inline_string": code})
 
 
 def string(text: str) -> str:

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from node.api.envoy import tcp_proxies, types
+from node.api.envoy import shared_code, tcp_proxies, types
 from node.api.envoy.callers import Caller, CallerAccess
 from node.api.envoy.delta import PENDING_MAX, Push
 from node.api.envoy.resources import Resources, version_of
@@ -147,7 +147,7 @@ class Rejections:
         self, key: Key, resource: dict[str, Any], accepted_version: _SentResource | None, access: CallerAccess | None
     ) -> bool:
         """Whether a resource revokes access that Envoy still grants. If in doubt, return True."""
-        if key[1].startswith(types.EXPOSED):
+        if key[1].startswith(types.EXPOSED) or shared_code.holds_code(*key):  # old code may trust forged headers
             return accepted_version is None or accepted_version.resource != resource
         if accepted_version is not None and accepted_version.access is None:
             return False
@@ -209,6 +209,8 @@ def _controls_access(key: Key) -> bool:
     """Whether this resource affects which callers are allowed."""
     if key[1].startswith(tcp_proxies.PREFIX):
         return False
+    if shared_code.holds_code(*key):
+        return True
     return key[0] == types.EXTENSION or key == _MESH or key[1].startswith((types.EXPOSED, types.INBOUND_TRUST_SECRET))
 
 

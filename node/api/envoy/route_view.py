@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from node.api.envoy import lua, stored_text
 from node.api.envoy.stored_text import NAMESPACE, form_for, matching
-from node.api.envoy.types import LUA_TYPE, EnvoyConfig, metadata_matcher, typed
+from node.api.envoy.types import LUA_TYPE, EnvoyConfig, metadata_matcher
 from proxy.matching.conditions import PARAMETERS_MAX
 from raftstate.model.proxy.plan import QueryCondition
 
@@ -65,5 +65,4 @@ def code_for(routes: list[EnvoyConfig]) -> EnvoyConfig:
         return {}
     tables = lua.table((kind, lua.set_of(names)) for kind, names in wanted.items())
     code = f"local wanted, parameters_max = {tables}, {PARAMETERS_MAX}{stored_text.LUA}{_FUNCTIONS}"
-    config = typed("envoy.extensions.filters.http.lua.v3.LuaPerRoute", source_code={"inline_string": code})
-    return {"typed_per_filter_config": {FILTER["name"]: config}}
+    return {"typed_per_filter_config": {FILTER["name"]: lua.route_config(code)}}
