@@ -61,11 +61,11 @@ class ExternalHttpCall(Call):
         traffic = self._service.traffic
         self._stream.accept()
         counters = traffic.requests_of(self.identity)
-        http.route(
-            EgressClient(
-                self._stream, http.cluster, counters, self.identity, self.end, self.stats, traffic.bad_response
-            )
+        client = EgressClient(
+            self._stream, http.cluster, counters, self.identity, self.end, self.stats, traffic.bad_response
         )
+        client.certificate_sha256 = self.certificate_sha256
+        http.route(client)
 
     def end(self) -> None:
         super().end()

@@ -11,7 +11,7 @@ intentions that name that peer, and is denied if there is none.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
@@ -29,9 +29,10 @@ from raftstate.model.rows.intention import (
     Intention,
     Permission,
     for_port,
+    matched_headers,
     precedence,
 )
-from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.rows.jwt import JwtRequirement, provider_names
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.wording import describe_ports
 
@@ -95,6 +96,10 @@ class _Rule:
     by_method: bool = False
     by_jwt: bool = False
     """Whether a permission has JWT requirements."""
+    headers: frozenset[bytes] = frozenset()
+    """The folded names of the headers that the permissions match on."""
+    providers: frozenset[str] = frozenset()
+    """The JWT providers that the intention names."""
     pending: Intention | None = None
     """The intention, until its permissions are compiled.
 
@@ -104,6 +109,8 @@ class _Rule:
     def compile_permissions(self, intention: Intention) -> None:
         self.permissions = tuple([compile_permission(item, intention.jwt) for item in intention.permissions])
         self.by_jwt = any(item.requirements for item in self.permissions)
+        self.headers = frozenset([name.encode() for name in matched_headers(intention.permissions)])
+        self.providers = frozenset(provider_names((intention.jwt, *[item.jwt for item in intention.permissions])))
         errors = "; ".join([item.problem for item in self.permissions if item.problem])
         reason = f"{self.invalid.reason}: {errors}"
         self.invalid = Decision(False, intention, reason, intention.permissions, by_path=self.by_path, outcome=errors)
@@ -211,6 +218,25 @@ class Policy:
             )
         if rule.by_path and request.ambiguity:
             return rule.ambiguous
+        claim_headers = self._verifier.claim_header_names
+        if rule.headers and claim_headers and not rule.headers.isdisjoint(claim_headers):
+            return self._decide_with_claims(rule, request)
+        return self._decide_by_permissions(rule, request)
+
+    def _decide_with_claims(self, rule: _Rule, request: Request) -> Decision:
+        """Verify the request's tokens first, because permissions match on their claims."""
+        wait = self._verifier.read_claims(request, rule.headers, rule.providers)
+        decision = self._decide_by_permissions(rule, request)
+        if decision.allowed or decision.jwt_reply is not None:
+            return decision
+        required = decision.intention.jwt if decision.intention is not None else None
+        if required is not None and not request.claim_values:  # a valid token may be all that the request lacks
+            by_jwt = self._decide_by_jwt(decision, (required,), request)
+            if by_jwt.jwt_reply is not None:
+                return by_jwt
+        return decision if wait is None else replace(decision, key_wait=wait)
+
+    def _decide_by_permissions(self, rule: _Rule, request: Request) -> Decision:
         permission = rule.first_match(request)
         if permission is None or not permission.allow:
             return rule.denial_by(permission)

@@ -91,7 +91,8 @@ class _Provider:
     def __init__(self, config: SidecarJwtProvider, clock: Callable[[], float]) -> None:
         self.config = config
         self.locations = [TokenLocation(location) for location in config.locations]
-        self.claim_headers = HeaderNames(self.claim_header_names())
+        self.claim_header_names = frozenset([folded(name.encode()) for name in config.forwarding.header_names])
+        self.claim_headers = HeaderNames(self.claim_header_names)
         self._audiences = {normalized_audience(audience) for audience in config.audiences}
         self._clock = clock
         self._cache: dict[bytes, _Verified] = {}
@@ -147,12 +148,12 @@ class _Provider:
                 locations.append(location)
         return result
 
-    def verify_cached(self, token: bytes, *, in_flight: bool) -> _Verified:
-        """Verify a token. Raises JwtRejected.
+    def verify_cached(self, token: bytes, *, in_flight: bool, at: float = 0.0) -> _Verified:
+        """Verify a token now, or as of ``at``. Raises JwtRejected.
 
         With ``in_flight``, the validity period is not checked, because the token was valid when its request began.
         """
-        now = self._clock()
+        now = at or self._clock()
         verified = self._cache.get(token)
         if verified is None:
             verified = self._verify(token)
@@ -229,10 +230,6 @@ class _Provider:
                 headers.append((header.name.lower().encode(), value))
         return headers
 
-    def claim_header_names(self) -> set[bytes]:
-        """Return the names of the claim headers, with ``_`` replaced by ``-``."""
-        return {folded(name.encode()) for name in self.config.forwarding.header_names}
-
 
 def _time_claim(claims: dict[str, Any], name: str, default: float) -> float:
     value = claims.get(name)
@@ -286,7 +283,7 @@ class JwtVerifier:
                     replacement.remember_previous(existing)
                 existing = replacement
             self._providers[config.name] = existing
-            names |= existing.claim_header_names()
+            names |= existing.claim_header_names
         self.claim_header_names = frozenset(names)
         self._refreshes.set_providers(providers)
 
@@ -312,6 +309,46 @@ class JwtVerifier:
                 claims = claims | verified.claims if claims else verified.claims
         request.claims = claims
         return edit
+
+    def read_claims(self, request: Request, names: frozenset[bytes], trusted: frozenset[str]) -> KeyWait | None:
+        """Set `Request.claim_values` for the headers in ``names``. A missing or invalid token has no claims.
+
+        A header comes from the ``trusted`` providers if one of them sets it, and otherwise from any. Returns a wait
+        if a token's key may have been published since the keys were fetched.
+        """
+        values: dict[bytes, list[bytes]] = {}
+        unknown_keys: list[UnknownKey] = []
+        request.verified_at = self._clock()
+        for provider, own_names in self._sources_of(names, trusted):
+            try:
+                token = provider.find(request, [])
+                if not token:
+                    continue
+                verified = provider.verify_cached(token, in_flight=request.in_flight, at=request.verified_at)
+            except JwtRejected as error:
+                if error.unknown_key is not None and not request.in_flight:
+                    unknown_keys.append((provider.config.name, error.unknown_key))
+                    self._request_refresh(provider.config.name)
+                continue
+            for name in own_names:
+                values[name] = values.get(name, []) + verified.added_headers.values_folded(name)
+        request.claim_values = values
+        return self._refreshes.wait_for(tuple(unknown_keys)) if unknown_keys else None
+
+    def _sources_of(
+        self, names: frozenset[bytes], trusted: frozenset[str]
+    ) -> list[tuple[_Provider, frozenset[bytes]]]:
+        """Return the providers that set some of these headers, each with the headers that count."""
+        untrusted_names = names
+        for name, provider in self._providers.items():
+            if name in trusted:
+                untrusted_names -= provider.claim_header_names
+        sources: list[tuple[_Provider, frozenset[bytes]]] = []
+        for name, provider in self._providers.items():
+            own_names = provider.claim_header_names & (names if name in trusted else untrusted_names)
+            if own_names:
+                sources.append((provider, own_names))
+        return sources
 
     def _verify_any(self, request: Request, requirement: JwtRequirement, edit: HeadEdit) -> _Verified | None:
         rejection: JwtRejected | None = None
@@ -358,7 +395,7 @@ class JwtVerifier:
         token = provider.find(request, locations)
         if not token:
             raise JwtRejected(f"this request needs a token: send {provider.locations[0].describe()}", _MISSING)
-        verified = provider.verify_cached(token, in_flight=request.in_flight)
+        verified = provider.verify_cached(token, in_flight=request.in_flight, at=request.verified_at)
         if reference.verify_claims and (error := claims_error(reference, verified.claims)):
             raise JwtRejected(error, _CLAIMS, FORBIDDEN)
         for location in locations:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proxy.authz import Request
+from proxy.authz.client_cert import client_cert_header, spiffe_uri
 from proxy.external_authz.check import Allowed, Check, Denied, unprotected
-from proxy.filters.client_cert import client_cert_header, spiffe_uri
+from proxy.filters.client_cert import own_uri_of
 from proxy.filters.context import FilterContext
 from proxy.filters.forward_auth import AuthServiceFilter, ambiguity_of, relayed_headers
 from proxy.filters.route import RouteFilter
@@ -24,7 +25,6 @@ from proxy.router.router import Router
 from proxy.router.subrequest import KeepClientCert, SubrequestFailed, Subrequests
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.sidecar import SidecarSelf
-from raftstate.model.values.identity import SpiffeId
 
 RouterLookup = Callable[[str], Router | None]
 _FORWARDED_PROTO = b"x-forwarded-proto"
@@ -74,7 +74,7 @@ class ExternalAuthzFilter(AuthServiceFilter):
     def __init__(self, me: SidecarSelf, router_of: RouterLookup) -> None:
         super().__init__(HeaderNames(name.encode() for item in me.external_authz for name in item.identity_headers))
         self._me = me
-        self._own_uri = SpiffeId(trust_domain=me.trust_domain, datacenter=me.datacenter, service=me.service).uri()
+        self._own_uri = own_uri_of(me)
         self._servers = [_Server(settings, router_of) for settings in me.external_authz]
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:

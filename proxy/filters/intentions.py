@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 
 from proxy.authz import Decision, Request
+from proxy.filters.client_cert import headers_for, own_uri_of
 from proxy.filters.context import FilterContext, RequestAuthorizer
 from proxy.filters.key_wait import pause_for_keys
 from proxy.http.exchange import Exchange
@@ -22,8 +23,9 @@ class IntentionsFilter(Filter):
     """Authorizes a request before any byte of it is forwarded, and again when the intentions change."""
 
     def __init__(
-        self, service: str, authorizer: RequestAuthorizer, normalization: RequestNormalization | None
+        self, service: str, authorizer: RequestAuthorizer, normalization: RequestNormalization | None, own_uri: str
     ) -> None:
+        self._own_uri = own_uri
         self._normalization = normalization
         self._service = service
         self._authorizer = authorizer
@@ -31,6 +33,7 @@ class IntentionsFilter(Filter):
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         request = exchange.request()
         request.normalization = self._normalization
+        request.client_cert = headers_for(exchange.client, self._own_uri)
         decision = self._authorizer.authorize_request(exchange.client.identity, request)
         if not decision.allowed:
             if decision.key_wait is not None:
@@ -82,4 +85,4 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter wherever requests arrive from the mesh."""
     if context.authorizer is None:
         return None
-    return IntentionsFilter(context.service, context.authorizer, context.normalization)
+    return IntentionsFilter(context.service, context.authorizer, context.normalization, own_uri_of(context.me))

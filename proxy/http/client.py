@@ -7,6 +7,7 @@ from typing import Final
 
 from proxy.channels.peername import peername_of
 from proxy.http.counters import HttpCounters
+from proxy.message.headers import NO_HEADERS, Headers
 from proxy.net.channel import NO_PEER, Channel
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.trusted_proxies import normalize_address
@@ -31,6 +32,10 @@ class Client:
         """Where its requests are counted."""
         self.identity = identity
         """The mesh identity that it proved by mTLS; :data:`ANONYMOUS` without one."""
+        self.certificate_sha256 = ""
+        """The hex digest of its DER-encoded certificate; empty if unknown."""
+        self.identity_headers: Headers = NO_HEADERS
+        """Cached by :mod:`proxy.filters.client_cert`."""
         self.on_close = on_close
         """Called once, when the connection has ended."""
         self.dialed = ""

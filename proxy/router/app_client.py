@@ -8,7 +8,6 @@ from proxy.http.client import Client
 from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.http.timeouts import Timeouts
-from proxy.message.headers import NO_HEADERS, Headers
 from proxy.net.channel import Channel
 from raftstate.model.values.identity import Identity
 
@@ -32,10 +31,6 @@ class AppClient(Client):
     ) -> None:
         super().__init__(channel, counters, identity, on_close)
         self.dial = dial
-        self.certificate_sha256 = ""
-        """The hex digest of the caller's DER-encoded certificate; empty if unknown."""
-        self.identity_headers: Headers = NO_HEADERS
-        """Cached by :mod:`proxy.filters.client_cert`."""
         self.on_bad_response: Callable[[str, str], None] | None = None
         """Called with the calling service and the failure after the app sent no valid response."""
 

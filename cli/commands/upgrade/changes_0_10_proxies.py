@@ -38,7 +38,7 @@ def newly_matching_rules(inventory: Inventory) -> Iterator[Affected]:
         paths = [item.http.path_regex or item.http.path_exact or item.http.path_prefix for item in row.permissions]
         if any("%" in path for path in paths):
             yield Affected("intention", name, "its path with a percent-escape now matches in both proxies", _REVIEW)
-        if any({"^", "$"} & set(item.regex) for item in headers) and _runs_envoy(inventory):
+        if any({"^", "$"} & set(item.regex) for item in headers) and runs_envoy(inventory):
             yield Affected("intention", name, "Envoy now tests its anchored Regex on each element of a list", _REVIEW)
     for kind, path in _HEADER_NAMES:
         for name, entry in inventory.entries(kind):
@@ -59,10 +59,11 @@ def envoy_routes(inventory: Inventory) -> Iterator[Affected]:
                 changes.add(("Envoy now joins PrefixRewrite and the rest of the path with one slash", ""))
         if overridden_by_splits(entry, splitters):
             changes.add(("Envoy now applies a split's RequestHeaders after the route's", ""))
-        if changes and _runs_envoy(inventory):
+        if changes and runs_envoy(inventory):
             yield from (Affected("service-router", name, *change) for change in sorted(changes))
 
 
-def _runs_envoy(inventory: Inventory) -> bool:
+def runs_envoy(inventory: Inventory) -> bool:
+    """Whether any sidecar is an Envoy."""
     facts = (facts_in(check) for row, _ in inventory.sidecars for check in row.checks)
     return any(item is not None and item.is_envoy for item in facts)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from cli.commands.upgrade.changes_0_11_proxies import permissions_on_jwt_and_identity
 from cli.commands.upgrade.read_only_tokens import holders_of_read_only_policy
 from cli.commands.upgrade.rules import Rule
 
-RULES: tuple[Rule, ...] = (holders_of_read_only_policy,)
+RULES: tuple[Rule, ...] = (holders_of_read_only_policy, permissions_on_jwt_and_identity)
 
 NOTES: tuple[str, ...] = (
     "A DNS query for _NAME._udp gets no answer if all instances tagged udp fail, instead of the other instances.",

@@ -5,7 +5,8 @@ This requires Lua: Envoy's header filters cannot both depend on the caller's ide
 therefore saved before that filter and restored after it, unless they are set from a JWT.
 
 The first Lua filter also removes alternative spellings of the headers that intentions match on, such as ``x.role``
-for ``x-role``, because PHP treats them as the same header.
+for ``x-role``, because PHP treats them as the same header. It then saves the headers from which a verified JWT is
+removed, because permissions match those as they were sent.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 from node.api.envoy import jwt_forwarding, lua, rbac, types
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import EnvoyConfig
+from raftstate.model.rows.jwt import token_headers
 from raftstate.model.values.header_names import folded_name
 
 _REMOVE = """
@@ -34,6 +36,25 @@ function envoy_on_request(handle)
   for name, value in pairs(saved) do handle:streamInfo():dynamicMetadata():set("lictor.claims", name, value) end
 end
 """
+"""A plaintext filter chain contains this text, so changing it closes that chain's connections."""
+_SAVE_TOKENS = r"""
+local remove_forged = envoy_on_request
+local function escaped(byte) return ("%%%02X"):format(byte:byte()) end
+
+function envoy_on_request(handle)
+  remove_forged(handle)
+  local sent = {}
+  for name, value in pairs(handle:headers()) do
+    local folded = name:gsub("[_.]", "-")
+    if with_token[folded] then
+      sent[folded] = sent[folded] or {}
+      table.insert(sent[folded], (value:gsub("[%%\128-\255]", escaped)))
+    end
+  end
+  for name, values in pairs(sent) do handle:streamInfo():dynamicMetadata():set("lictor.sent", name, values) end
+end
+"""
+"""`node.api.envoy.request_view` reads them. They are percent-encoded, because metadata must be valid UTF-8."""
 _RESTORE = """
 function envoy_on_request(handle)
   local headers = handle:headers()
@@ -95,7 +116,11 @@ def filters(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
             lua.set_of(matched),
             lua.set_of(set(map(folded_name, matched))),
         )
-        configs[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % tables)
+        code = _REMOVE % tables
+        with_token = {name for item in snapshot.jwt_providers for name in token_headers(item.locations)}
+        if matched and with_token:  # all of them, because RBAC may still have the previous permissions
+            code += f"local with_token = {lua.set_of(with_token)}{_SAVE_TOKENS}"
+        configs[types.REMOVE_CLAIMS] = lua.filter_config(code)
     if edits_after_verification(snapshot):
         configs[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
     return configs

@@ -5,6 +5,8 @@ Source: Consul's pages on the ``jwt-provider`` and ``service-intentions`` config
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from raftstate.model.values.header_names import folded_name
@@ -67,6 +69,17 @@ DEFAULT_LOCATIONS = (
     JwtLocation(query_param=NamedLocation("access_token")),
 )
 """The locations of a provider that specifies none."""
+
+
+def token_headers(locations: Iterable[JwtLocation]) -> set[str]:
+    """Return the folded names of the headers that hold a JWT in these locations. A query is a part of ``:path``."""
+    names = set()
+    for location in locations:
+        if location.header is not None:
+            names.add(folded_name(location.header.name))
+        else:
+            names.add(":path" if location.cookie is None else "cookie")
+    return names
 
 
 class ClaimHeader(Wire, frozen=True):

@@ -84,6 +84,26 @@ def get_with_two_providers(request: pytest.FixtureRequest, tmp_path_factory: pyt
     yield from sidecar(request.param, tmp_path_factory, providers, permissions)
 
 
+def denying(prefix: str, **condition: Any) -> dict[str, Any]:
+    return {"Action": "deny", "HTTP": {"PathPrefix": prefix, "Header": [condition]}}
+
+
+@pytest.fixture(params=["proxy", "envoy"])
+def get_with_denials(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Get]:
+    provider = PROVIDER | {"Locations": [*PROVIDER["Locations"], {"QueryParam": {"Name": "key"}}]}
+    permissions = [
+        denying("/claim", Name="X-Claim-1", Exact="guest"),
+        denying("/unless", Name="x_claim_1", Exact="staff", Invert=True),
+        denying("/caller", Name="X-Forwarded-Client-Cert", Suffix="/svc/web"),
+        denying("/forged", Name="X-Forwarded-Client-Cert", Suffix="/svc/ops", Invert=True),
+        denying("/sent", Name="Authorization", Present=True),
+        denying("/sent", Name="Cookie", Contains="private="),
+        denying("/sent", Name=":path", Contains="%25&key="),
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": LOGIN},
+    ]
+    yield from sidecar(request.param, tmp_path_factory, [provider], permissions)
+
+
 def sidecar(
     kind: str, tmp_path_factory: pytest.TempPathFactory, providers: list[Any], permissions: list[Any]
 ) -> Iterator[Get]:
@@ -179,3 +199,18 @@ def test_every_provider_verifies_a_jwt_before_it_is_removed(get_with_two_provide
         status, headers = get(path=f"{path}?x=1&access_token={token()}&y=2")
         assert (status, headers.get(":path")) == (200, f"{path}?x=1&y=2")
         assert get(path=path, authorization=f"Bearer {token(exp=1)}")[0] == 401
+
+
+def test_permissions_see_claims_the_callers_identity_and_the_token(get_with_denials: Get) -> None:
+    def status(path: str, *groups: str, **headers: str) -> int:
+        return get_with_denials(path=path, authorization=f"Bearer {token(groups=groups)}", **headers)[0]
+
+    assert (status("/claim", "staff", "guest"), status("/claim", "staff")) == (403, 200)
+    assert (status("/unless", "guest"), status("/unless", "staff")) == (403, 200)
+    assert status("/unless", **{"x-claim-1": "staff"}) == 403
+    assert status("/caller") == 403
+    assert status("/forged", **{"x-forwarded-client-cert": "URI=spiffe://x/svc/ops"}) == 403
+    assert status("/sent") == 403
+    assert get_with_denials(path="/sent", cookie=f"a=\xff; private={token()}")[0] == 403
+    assert get_with_denials(path=f"/sent?a=%25&key={token()}")[0] == 403
+    assert get_with_denials(path=f"/sent?key={token()}")[0] == 200

@@ -1,14 +1,17 @@
-"""``lictor upgrade -dry-run`` names the rules that a proxy reads differently from release 0.10.0 on."""
+"""``lictor upgrade -dry-run`` names the rules that a proxy reads differently after the upgrade."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
 from cli.api.client import Api
 from cli.commands.upgrade.changes_0_10_proxies import envoy_routes, newly_matching_rules
+from cli.commands.upgrade.changes_0_11_proxies import permissions_on_jwt_and_identity
 from cli.commands.upgrade.inventory import Inventory
 from raftstate.model.proxy.sidecar_facts import SidecarFacts
 from tests.support.api.fake_agent import agent
@@ -21,14 +24,23 @@ MATCHES: dict[str, Any] = {
 }
 
 
-@pytest.mark.parametrize("is_envoy", [False, True])
-def test_only_the_affected_objects_are_named(is_envoy: bool) -> None:
+@contextmanager
+def inventory_of(objects: dict[str, Any], *, is_envoy: bool) -> Iterator[Inventory]:
     check = {"Node": "n", "CheckID": "c", "Name": "c", "Definition": SidecarFacts(is_envoy).to_definition()}
     sidecar = {"ID": "p", "Service": "p", "Proxy": {"DestinationServiceName": "web"}}
     responses = {
         "/v1/agent/self": {"DebugConfig": {}},
         "/v1/catalog/services": {"p": []},
         "/v1/health/service/p": [{"Node": {"Node": "n", "Address": "::1"}, "Service": sidecar, "Checks": [check]}],
+        **objects,
+    }
+    with agent(lambda _, path: (200, json.dumps(responses.get(path.partition("?")[0], [])).encode())) as fake:
+        yield Inventory(Api(fake.address))
+
+
+@pytest.mark.parametrize("is_envoy", [False, True])
+def test_only_the_affected_objects_are_named(is_envoy: bool) -> None:
+    objects = {
         "/v1/connect/intentions": [
             {"SourceName": name, "DestinationName": "api", "Permissions": [{"Action": "deny", "HTTP": MATCHES[name]}]}
             for name in ("plain", "host", "escape")
@@ -38,7 +50,32 @@ def test_only_the_affected_objects_are_named(is_envoy: bool) -> None:
             for name, match in MATCHES.items()
         ],
     }
-    with agent(lambda _, path: (200, json.dumps(responses.get(path.partition("?")[0], [])).encode())) as fake:
-        inventory = Inventory(Api(fake.address))
+    with inventory_of(objects, is_envoy=is_envoy) as inventory:
         assert [item.name for item in newly_matching_rules(inventory)] == ["host => api", "escape => api", "host"]
         assert [item.name for item in envoy_routes(inventory)] == ["query"] * is_envoy
+
+
+@pytest.mark.parametrize("is_envoy", [False, True])
+def test_each_permission_on_a_claim_the_caller_or_a_token_is_named(is_envoy: bool) -> None:
+    headers = ("x-team", "X_Role", "X-Forwarded-Client-Cert", "Authorization", "Cookie")
+    permissions = [{"Action": "deny", "HTTP": {"Header": [{"Name": name, "Present": True}]}} for name in headers]
+    provider = {"Kind": "jwt-provider", "Name": "login", "Issuer": "https://login.example"}
+    objects = {
+        "/v1/connect/intentions": [
+            {
+                "SourceName": "ops",
+                "DestinationName": "api",
+                "Action": "allow",
+                "JWT": {"Providers": [{"Name": "login"}]},
+            },
+            *(
+                {"SourceName": "web", "DestinationName": name, "Permissions": permissions}
+                for name in ("api", "plain")
+            ),
+        ],
+        "/v1/config/jwt-provider": [provider | {"Forwarding": {"ClaimHeaders": [{"Name": "X-Role", "Path": ["a"]}]}}],
+    }
+    with inventory_of(objects, is_envoy=is_envoy) as inventory:
+        named = [(item.name, item.change.partition(":")[0]) for item in permissions_on_jwt_and_identity(inventory)]
+    of_api = [("web => api", f"Permissions[{number}]") for number in (1, 2, *[3] * is_envoy)]
+    assert named == [*of_api, ("web => plain", "Permissions[2]")]
