@@ -207,7 +207,11 @@ class MeshReports:
             trusts_network=trusts_network(),
             failing_jobs=self._tasks.jobs.failing(),
             subset_totals=self._traffic.subset_totals.rows(),
-            processes=(*self.processes.report(sidecars), *self._traffic.stuck_proxies()),
+            processes=(
+                *self.processes.report(sidecars),
+                *self._traffic.stuck_proxies(),
+                *self._traffic.deregistered_callers(),
+            ),
             lossy_links=self.packet_loss.report(),
         )
 

@@ -55,6 +55,12 @@ class ConnectedSidecar(msgspec.Struct):
     unresponsive: bool = False
     draining: bool = False
     """Whether the sidecar is shutting down and accepts no new calls."""
+    left_at: float | None = None
+    """Loop time at which it was deregistered."""
+    reported_at: float = 0.0
+    """Loop time of its last report of outbound calls."""
+    called_at: float = 0.0
+    """Likewise, of the last one with calls that it has made after its deregistration."""
     shared: bool = False
     """Whether it runs in a shared proxy, which never registers a sidecar that was deregistered."""
     config_error: str = ""

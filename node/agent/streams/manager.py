@@ -34,7 +34,7 @@ from raftstate.model.proxy.local_sidecars import SHARED_NOTE
 from raftstate.model.proxy.sidecar import LogLine, SidecarAck
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, split_flags
 from raftstate.model.proxy.sidecar_headers import Capabilities
-from raftstate.model.proxy.transparent import NAMESPACE_NOTE
+from raftstate.model.proxy.transparent import NAMESPACE_NOTE, TRANSPARENT
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.rows.catalog import ENVOY_NOTE, ServiceInstance
 
@@ -143,7 +143,13 @@ class SidecarStreams:
         facts = SidecarFacts(owner.is_envoy, shared, split_flags(namespace))
         origin = replace(origin, facts=facts, awaits_app=awaits_app)
         note = _note(facts, namespace)
-        definition = self.definitions.complete(requested, note=note)
+        try:
+            definition = self.definitions.complete(requested, note=note)
+        except UnknownTarget:
+            if not is_starting:
+                self._record_deregistered(requested)
+            raise
+        self.traffic.deregistered.forget(sidecar_id)
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = ConnectedSidecar(
             sidecar_id,
@@ -178,12 +184,24 @@ class SidecarStreams:
             if self._leaving.get(sidecar.instance) is sidecar:
                 del self._leaving[sidecar.instance]
                 self.traffic.forget(sidecar_id)
+                if sidecar.feed.is_transparent or definition.proxy.upstreams:
+                    self.traffic.deregistered.add(sidecar_id, sidecar.service, sidecar.instance, time.monotonic())
             if self._connected.get(sidecar_id) is sidecar:
                 del self._connected[sidecar_id]
                 self.traffic.ledger.end(sidecar_id)
                 self.health.ended(sidecar_id)
                 if owner.is_envoy and not self._shutting_down:
                     self._tasks.spawn(self._end_drain(sidecar_id))
+
+    def _record_deregistered(self, definition: ServiceDefinition) -> None:
+        """Record a running sidecar whose instance is gone. That may have happened before this agent started."""
+        sidecar_id = definition.service_id()
+        now = time.monotonic()
+        if (proxy := definition.proxy) is not None and (proxy.upstreams or proxy.mode == TRANSPARENT):
+            self.traffic.deregistered.add(
+                sidecar_id, proxy.destination_service_name, proxy.destination_service_id, now
+            )
+        self.traffic.deregistered.record_attempt(sidecar_id, now)
 
     @asynccontextmanager
     async def open_draining(
@@ -328,6 +346,7 @@ class SidecarStreams:
             feed.leave()
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             sidecar.feed.leave()
+            self.traffic.follow_drain(sidecar)
             self._leaving[sidecar.instance] = sidecar
             asyncio.get_running_loop().call_later(RETURN_DELAY_S, self.readmit, sidecar.instance)
 

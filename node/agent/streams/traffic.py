@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
@@ -9,6 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
+from node.agent.streams.deregistered import DeregisteredSidecars, services_to_watch, status_while_draining
 from node.backend.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
 from node.host.process_state.status import PROXY_STUCK, SIDECAR, Condition, ProcessStatus
 from node.observability.traffic.breakdown_ledger import SubsetTotals
@@ -49,6 +51,7 @@ class TrafficReports:
         self._listener = listener
         self.ledger = Ledger()
         """The calls that the sidecars have reported."""
+        self.deregistered = DeregisteredSidecars()
         self._egress = EgressLedger()
         self.subset_totals = SubsetTotals()
         self.pod_at: Callable[[str], str] = lambda address: ""
@@ -62,7 +65,8 @@ class TrafficReports:
         services = {sidecar.service, *sidecar.feed.sent.external_names}
         taps = tuple(tap for tap in self._watch.taps if tap.service in services)
         token = sidecar.feed.proxy.authorizer()
-        breakdowns = tuple(name for name in self._watch.breakdowns if token.allows("service", name, READ))
+        watched = dict.fromkeys((*self._watch.breakdowns, *services_to_watch(sidecar)))
+        breakdowns = tuple(name for name in watched if token.allows("service", name, READ))
         sidecar.feed.watch = msgspec.structs.replace(
             self._watch,
             taps=taps,
@@ -75,6 +79,13 @@ class TrafficReports:
             tcp_bytes=True,
             peer_causes=True,
         )
+
+    def follow_drain(self, sidecar: ConnectedSidecar) -> None:
+        """Ask a sidecar that was just deregistered for the calls that it makes from now on."""
+        sidecar.left_at = sidecar.left_at or asyncio.get_running_loop().time()
+        if sidecar.feed.watch is not None:
+            self.subscribe(sidecar)
+            sidecar.feed.refresh()
 
     def watch(self, watch: Watch) -> None:
         """Change what all sidecars report, and how often."""
@@ -103,6 +114,9 @@ class TrafficReports:
         sidecar.routes.record([item for item in counts if item.listener != BY_DESTINATION], *times)
         sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
         if ack.traffic.breakdown is not None:
+            if ack.traffic.breakdown and sidecar.left_at is not None and sidecar.reported_at >= sidecar.left_at:
+                sidecar.called_at = sidecar.acked_at
+            sidecar.reported_at = sidecar.acked_at
             if sidecar.breakdown.has_started:
                 self.subset_totals.record(ack.traffic.breakdown)
             sidecar.breakdown.record(ack.traffic.breakdown, ack.traffic.watched, sidecar.acked_at)
@@ -147,6 +161,13 @@ class TrafficReports:
                 yield ProcessStatus(
                     SIDECAR + name, service=sidecar.service, conditions=(Condition(PROXY_STUCK, name),)
                 )
+
+    def deregistered_callers(self) -> Iterator[ProcessStatus]:
+        """Yield the sidecars that still make calls after their deregistration."""
+        for sidecar in self._connected.values():
+            if sidecar.left_at is not None:
+                yield from status_while_draining(sidecar, asyncio.get_running_loop().time())
+        yield from self.deregistered.statuses(time.monotonic())
 
     def with_reported_state(self, sidecar_id: str, state: SidecarState) -> SidecarState:
         """Return a sidecar's state, completed with what its process has reported."""

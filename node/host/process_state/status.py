@@ -29,6 +29,7 @@ BACKUP_FAILING = "backup-failing"
 BACKUPS_MISSING = "backups-missing"
 AGENT_STUCK = "agent-stuck"
 PROXY_STUCK = "proxy-stuck"
+DEREGISTERED = "deregistered"
 
 
 class Condition(Wire, frozen=True):

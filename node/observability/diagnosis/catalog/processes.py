@@ -114,6 +114,11 @@ PROXY_STUCK = Code(
     "the proxy of {detail} on {node} does not follow the cluster: it responds, but applies no new configuration",
     "on {node}: read the log of that proxy, and restart it",
 )
+SIDECAR_DEREGISTERED = Code(
+    "sidecar-deregistered", "process", WARNING,
+    "{detail} on {node} was deregistered, but its sidecar is still running, and forwards its application's calls",
+    "on {node}: stop that sidecar, or register {detail} again. A deregistration does not deny an instance's calls",
+)
 BACKUPS_MISSING = Code(
     "backups-missing", "process", WARNING, "all backup files in {detail} on {node} are gone",
     "find out what has removed them. To save a backup now, on {node}: systemctl restart lictor-backup; without "

@@ -41,6 +41,7 @@ _CONDITION_CODES = {
     reasons.BACKUPS_MISSING: codes.BACKUPS_MISSING,
     reasons.AGENT_STUCK: codes.AGENT_STUCK,
     reasons.PROXY_STUCK: codes.PROXY_STUCK,
+    reasons.DEREGISTERED: codes.SIDECAR_DEREGISTERED,
 }
 
 
