@@ -6,11 +6,9 @@ from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any
 
-from raftstate.model.values.name_case import Spellings
+from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
 
 EntryKey = tuple[str, str]
-ANY_CASE_KINDS = frozenset({"service-defaults", "service-router", "service-splitter", "service-resolver"})
-"""The other kinds grant access or certificates to the identity that they name, or are not named after a service."""
 
 
 class EntrySpellings(Spellings):

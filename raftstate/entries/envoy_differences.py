@@ -45,14 +45,14 @@ class Difference(Enum):
         "mostly sends text, with 503 and 408",
     )
     OWN_HEADERS = (
-        "headers that a proxy adds or consumes, such as `Via`, `Expect` and `X-Forwarded-Client-Cert`, and `:scheme`",
-        "matches rules before it adds its own",
-        "matches rules after it has added and consumed its own headers, which differ",
+        "a rule on a header that a proxy adds or consumes, such as `Via` or `Expect`, or on `:scheme`",
+        "matches it before it adds its own headers; the write warns",
+        "matches it after it has added and consumed its own headers, which differ",
     )
     REPEATED_HEADERS = (
         "a repeated standard header, such as `Authorization`",
         "matches and forwards each value",
-        "joins the values with commas first",
+        "joins the values with commas, and then matches and forwards that one value",
     )
     UNDERSCORES = (
         "header names with `_` or `.`",
@@ -82,7 +82,8 @@ class Difference(Enum):
     REWRITE_GUARD = (
         "`PrefixRewrite` of a path with escapes, parameters, dot segments or repeated slashes",
         "responds with 400 if the result belongs to another route",
-        "decides by patterns, which reject some harmless paths, and can miss escapes in what a `PathRegex` matches",
+        "decides by patterns, which reject some harmless paths; it can miss escapes in what an earlier `PathRegex` "
+        "matches, so the write of such a router warns",
     )
     JWT_STATUS = (
         "a denied request, if the service uses JWTs",
@@ -95,9 +96,9 @@ class Difference(Enum):
         "treats it like a required one, and so removes it",
     )
     JWT_HEADERS = (
-        "a permission on a header that holds a JWT or its claims",
-        "matches the request with its token, and without claim headers",
-        "matches headers after it has removed the token and added the claims",
+        "a permission on a claim header that several JWT providers set",
+        "matches the claims of all tokens that the intention accepts; the write warns",
+        "matches the claim of one valid token, whichever provider has issued it",
     )
     LOST_REQUESTS = (
         "the application refuses or closes the connection",

@@ -7,8 +7,7 @@ from collections.abc import Iterator
 from cli.api.client import Api
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import DesiredState, Row
-from raftstate.entries.any_case import ANY_CASE_KINDS
-from raftstate.model.values.name_case import name_key
+from raftstate.model.values.name_case import ANY_CASE_KINDS, name_key
 
 
 def replaced_spellings(api: Api, desired: DesiredState, stored: list[Row], changes: list[Change]) -> Iterator[Change]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
 from cli.api.own_agent import needs_own_agent
+from cli.api.spellings import warn_of_other_spellings
 from cli.commands.catalog import exported_services
 from cli.commands.catalog.command import not_registered
 from cli.commands.catalog.health import INSTANCE_COLUMNS, instance_rows
@@ -122,11 +123,13 @@ def register(args: Args) -> None:
     for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in from_files):
         note(f"Warning: {warning}")
     api = Api.of(args)
-    for definition, token in from_files or [(definition_from_flags(args), "")]:
+    definitions = from_files or [(definition_from_flags(args), "")]
+    for definition, token in definitions:
         client = api.copy_with(token=token) if token else api
         client.agent.register_service(definition)
         echo(f"Registered service: {service_name(definition)}")
         warn_about_upstream_ports(client, definition)
+    warn_of_other_spellings(api, (service_name(definition) for definition, _ in definitions))
 
 
 def _ids_to_deregister(args: Args) -> list[str]:

@@ -259,6 +259,7 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
         "defaults": _query("defaults", api.operator.new_defaults(), defaults),
         "sidecars": _query("sidecars", api.mesh.traffic(), partial(cluster.sidecars, now=now)),
         "processes": cluster.processes(status),
+        "names": iter(()),
     }
     if is_leaderless:
         for name in ("nodes", "defaults", "sidecars"):

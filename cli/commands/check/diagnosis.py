@@ -22,6 +22,7 @@ _CHECKS = {
     "sidecar": "sidecars",
     "process": "processes",
     "job-failing": "processes",
+    "name": "names",
 }
 """The check for each ``Cause``. The other causes concern applications and their configuration."""
 

@@ -8,9 +8,8 @@ from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected
 from proxy.authz.other_spellings import allows_all, destination_of, source_of
 from raftstate.entries import INTENTIONS, stored_kinds
-from raftstate.entries.any_case import ANY_CASE_KINDS
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
-from raftstate.model.values.name_case import Spellings
+from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
 
 
 def objects_that_differ_in_case(inventory: Inventory) -> Iterator[Affected]:
@@ -52,4 +51,4 @@ def denials_for_other_spellings(inventory: Inventory) -> Iterator[Affected]:
 
 
 def _others(spellings: Spellings, names: Iterable[str]) -> str:
-    return ", ".join(other for name in names for other in spellings.of(name) if other != name)
+    return ", ".join(other for name in names for other in spellings.others(name))

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from raftstate.model.proxy.plan import Match, Route
+from raftstate.model.values.regex_prefix import split_literal_start
 
 _DOT = r"(?:\.|%(?:25)?2[eE])"
 _SLASH = r"(?:/|\\|%(?:25)?(?:2[fF]|5[cC]))"
@@ -25,9 +26,6 @@ _IGNORED = "(?i:%[01].|%7f|%f[5-f])*"
 """Control characters and invalid bytes."""
 _IRREGULAR = r"/\.?/.*|(?:[^/].*)?[%;\\].*|[^/].*/[/.].*|\.\.?(?:/.*)?"
 """What may follow a prefix without a final slash, and has more aliases than the one with that slash inserted."""
-_LITERAL_START = re.compile(r"\^?((?:[\w/-](?![?*+{]))*)(.*)", re.ASCII | re.DOTALL)
-_ESCAPE_OR_CLASS = re.compile(r"\\.|\[\^?\]?(?:\[:\w+:\]|\\.|[^\]\\])*\]")
-_INNERMOST_GROUP = re.compile(r"\([^()]*\)")
 
 
 def rejected_before(route: Route, earlier: Sequence[Route]) -> Iterator[tuple[Match, str]]:
@@ -88,14 +86,9 @@ def _split(match: Match) -> tuple[str, str]:
     end = f"{_PARAMETERS}(?:{_SLASH}{_DOT}|{_SLASH}.*{_SLASH}{_DOTS})?(?:%00.*)?"
     if not match.path_regex:
         return (match.path_exact, end) if match.path_exact else (match.path_prefix, ".*")
-    outline = _ESCAPE_OR_CLASS.sub("", match.path_regex)
-    count = 1
-    while count:
-        outline, count = _INNERMOST_GROUP.subn("", outline)
-    parts = _LITERAL_START.fullmatch(match.path_regex)
-    if parts is None or "|" in outline or "\\Q" in match.path_regex:
+    if (parts := split_literal_start(match.path_regex)) is None:
         return "", ""
-    return parts[1], f"(?:{parts[2]}){end}"
+    return parts[0], f"(?:{parts[1]}){end}"
 
 
 def _spellings(character: str) -> str:

@@ -14,12 +14,12 @@ from node.backend.acl.permissions import BELOW, Permission, intention_permission
 from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
-from raftstate.entries.any_case import ANY_CASE_KINDS
 from raftstate.entries.checks import read_entry
 from raftstate.entries.kinds.service_intentions import SourceSchema
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY, Intention
 from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.values.name_case import ANY_CASE_KINDS
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of

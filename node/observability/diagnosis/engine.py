@@ -36,6 +36,7 @@ from node.observability.diagnosis.rules import (  # noqa: F401 - they register
     instances,
     jobs,
     load,
+    names,
     ports,
     processes,
     streaks,

@@ -156,6 +156,8 @@ class Evidence:
     port_names: PortNames = field(default_factory=dict)
     """For the services in `port_uses`."""
     default_allow: bool = False
+    ignores_case: bool = False
+    """Whether a service's entries apply to the other spellings of its name."""
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
     restored_callers: frozenset[str] = frozenset()
     """The services whose calls were just rejected for a revocation that no longer exists."""

@@ -17,6 +17,7 @@ from node.observability.diagnosis.catalog import (
     instances,
     jobs,
     load,
+    names,
     paths,
     processes,
 )
@@ -28,6 +29,7 @@ SECTIONS = {
     actions: "Automatic actions",
     instances: "Instances and proxies",
     configuration: "Declared objects",
+    names: "Names",
     calls: "Calls",
     canaries: "Canary rollouts",
     processes: "Processes and units",

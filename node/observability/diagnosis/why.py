@@ -20,6 +20,7 @@ from node.observability.diagnosis.path import Path
 from node.observability.diagnosis.rules import paths as rules
 from node.observability.diagnosis.rules.calls import ejection, request_tests
 from node.observability.diagnosis.rules.gateways import cut_off_gateways
+from node.observability.diagnosis.rules.names import instance_ids, other_spellings
 from node.observability.diagnosis.rules.processes import processes, with_process
 from node.observability.diagnosis.rules.streaks import concerns, streak_findings
 from node.observability.diagnosis.rules.targets import dialed_pods, dropped_datagrams
@@ -32,6 +33,7 @@ from raftstate.model.proxy.redirection import UNVERIFIED
 from raftstate.model.proxy.sidecar import CALLER_HUNG, CONNECTION_CAUSES, ProbeResult
 from raftstate.model.proxy.traffic import DEPRIORITIZED
 from raftstate.model.values.clusters import describe_cluster, split_qualified_name
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.wording import describe_ports
 
 PATH_REMEDY = "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
@@ -49,7 +51,7 @@ class Answer:
     other_failure: str = ""
     """If nothing does: other calls between the two services that keep failing."""
     remarks: Sequence[str] = ()
-    """What no probe shows: dropped UDP datagrams, and unreliable processes and injected faults on the path."""
+    """What no probe shows: dropped UDP datagrams, and unreliable processes, misleading names and injected faults."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
@@ -62,6 +64,9 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
         for item in processes(diagnosis.evidence)
         if item.subject.node in nodes and item.subject.service in services
     )
+    keys = set(map(name_key, services))
+    for rule in (other_spellings, instance_ids):
+        found += (item for item in rule(diagnosis.evidence) if name_key(item.subject.service) in keys)
     answer = _explain(diagnosis, _with_reports(diagnosis, path))
     if answer.reason.cause != NOTHING:  # otherwise its text names them
         found += (item for item in request_tests(diagnosis.evidence) if item.subject.service in path.called_services)

@@ -1,4 +1,7 @@
-"""Finds the settings of an entry that Envoy cannot follow. Pure."""
+"""Finds the settings of an entry that Envoy cannot follow. Pure.
+
+See `raftstate.entries.lint.unreliable_rules` for those that concern the built-in proxy too.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,6 @@ from raftstate.model.values.byte_regex import needs_unicode
 from raftstate.model.values.durations import parse_duration_s
 
 _BY_HASH = ("ring_hash", "maglev")
-_OWN_HEADERS = (
-    ":scheme", "connection", "expect", "keep-alive", "proxy-connection", "te", "transfer-encoding", "via",
-    "x-forwarded-client-cert", "x-forwarded-proto",
-)  # fmt: skip
 
 
 def differences_in(
@@ -51,17 +50,11 @@ def differences_in(
                 with_timeout.append(number)
         for number in _harmed_by_ejection(name, with_timeout, entries):
             yield f"Routes[{number}].Destination.RequestTimeout", Difference.CALLER_TIMEOUT
-    lists = list(permission_lists(kind, entry))
-    has_jwt = any(source.get("JWT") for source in (entry, *(entry.get("Sources") or ())))
-    has_jwt = has_jwt or any(item.jwt for _, permissions in lists for item in permissions)
-    for prefix, permissions in lists:
+    for prefix, permissions in permission_lists(kind, entry):
         for number, permission in enumerate(permissions):
             rows = list(_in_match(permission.http))
-            names = [header.name.lower() for header in permission.http.header]
-            if any("_" in item for item in names):
+            if any("_" in header.name for header in permission.http.header):
                 rows.append(Difference.UNDERSCORES)
-            if has_jwt and names:
-                rows.append(Difference.JWT_HEADERS)
             yield from ((f"{prefix}Permissions[{number}]", row) for row in rows)
 
 
@@ -91,5 +84,3 @@ def _in_match(match: Match | HTTPMatch) -> Iterator[Difference]:
         regexes += (parameter.regex for parameter in match.query_param)
     if any(map(needs_unicode, regexes)):
         yield Difference.UNICODE
-    if any(header.name.lower() in _OWN_HEADERS for header in match.header):
-        yield Difference.OWN_HEADERS

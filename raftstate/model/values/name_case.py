@@ -9,6 +9,11 @@ name_key: Callable[[str], str] = str.lower
 
 A Python function would slow the scans of all services.
 """
+ANY_CASE_KINDS = frozenset({"service-defaults", "service-router", "service-splitter", "service-resolver"})
+"""The kinds of entry that apply to every spelling of a service.
+
+The other kinds grant access or certificates to the identity that they name, or are not named after a service.
+"""
 
 
 class Spellings:
@@ -34,6 +39,10 @@ class Spellings:
         """Return the stored spellings of a name in order; if there is none, the name itself."""
         names = self._names.get(name_key(name), (name,))
         return tuple(names) if len(names) == 1 else tuple(sorted(names))
+
+    def others(self, name: str) -> list[str]:
+        """Return the stored spellings of a name, except for that one."""
+        return [other for other in self.of(name) if other != name]
 
     def find(self, name: str) -> str:
         """Return the one spelling that a name refers to: itself, unless only others are stored."""

@@ -19,9 +19,9 @@ Entry = dict[str, Any]
 class Config(Subject):
     """``api.config``."""
 
-    def entries(self, kind: str) -> Read[list[Entry]]:
+    def entries(self, kind: str, params: Params = ()) -> Read[list[Entry]]:
         """The entries of a kind."""
-        return self._read(f"{_CONFIG}/{quote(kind)}")
+        return self._read(f"{_CONFIG}/{quote(kind)}", params)
 
     def entry(self, kind: str, name: str, params: Params = ()) -> Read[Entry]:
         """One entry."""

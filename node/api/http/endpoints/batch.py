@@ -25,7 +25,7 @@ from node.api.http.writes.entry_limits import require_within_limits
 from node.api.http.writes.ids import new_id, uuid_of
 from node.api.http.writes.protocols import validate_protocols
 from node.api.http.writes.write_permissions import authorize_command
-from node.api.http.writes.writing import body_as, request_id
+from node.api.http.writes.writing import body_as, request_id, warn_of_rules
 from node.backend.acl.tokens import caller_token
 from node.server.acl_management.batch_writes import write_batch
 from node.tasks import VALIDATION
@@ -76,7 +76,9 @@ class ChangeBody(Wire, frozen=True):
 async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply several changes atomically. Names in intentions are services, or ``service:instance``."""
     command = await with_sealed_keys(ctx.backend, await _authorized_batch(ctx, request))
-    return json_response(await write_batch(ctx.unfiltered, caller_token.get(), command, request_id(request)))
+    result = await write_batch(ctx.unfiltered, caller_token.get(), command, request_id(request))
+    await warn_of_rules(ctx, [change.command for change in command.changes])
+    return json_response(result)
 
 
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
@@ -110,7 +112,7 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     with WarningsTo(input_warnings.append):
         numbered = ((number, item) for number, item in enumerate(body) if not (item.policy or item.role))
         changes = await VALIDATION.run(builder.changes, numbered)
-    entry_warnings = await warnings_of(ctx, (change.command for change in changes))
+    entry_warnings = await warnings_of(ctx, [change.command for change in changes])
     return json_response([without_private_keys(text) for text in dict.fromkeys((*input_warnings, *entry_warnings))])
 
 

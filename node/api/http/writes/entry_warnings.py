@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -14,6 +14,7 @@ from node.api.http.reads.shared_datacenters import shared_services
 from node.api.http.requests.context import Context
 from node.api.http.writes.account_names import mesh_names
 from node.api.http.writes.envoy_warnings import envoy_warnings, unfollowed_by_envoy
+from node.api.http.writes.rule_warnings import rule_warnings
 from node.backend.acl.commands import config_permission
 from node.backend.selection.ports import declared_port_names
 from raftstate.acl import READ
@@ -30,8 +31,12 @@ from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 
 
-async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
+async def warnings_of(ctx: Context, commands: Sequence[Any]) -> list[str]:
     """Return the warnings about commands. Only those about Envoy depend on whether they have been applied."""
+    return [*await rule_warnings(ctx, commands), *await _likely_mistakes(ctx, commands)]
+
+
+async def _likely_mistakes(ctx: Context, commands: Sequence[Any]) -> list[str]:
     entries: dict[tuple[str, str], Any] = {}
     intentions = []
     for command in commands:

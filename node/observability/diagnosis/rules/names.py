@@ -1,0 +1,48 @@
+"""The rules for names that differ only in case, and for instances' IDs that are stored as services' names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from node.observability.diagnosis.catalog import names as codes
+from node.observability.diagnosis.evidence import Evidence
+from node.observability.diagnosis.findings import Finding
+from node.observability.diagnosis.rules import complete_rule, rule
+from proxy.authz.other_spellings import allows_all, destination_of, source_of
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
+from raftstate.state.intentions import describe
+
+
+@rule
+def other_spellings(evidence: Evidence) -> Iterator[Finding]:
+    """The services that are registered in several spellings, and the entries and denials for another spelling."""
+    registered = Spellings(evidence.services)
+    for name in sorted(evidence.services):
+        names = registered.of(name)
+        is_sidecar = name.endswith(SIDECAR_SUFFIX) and registered.others(name.removesuffix(SIDECAR_SUFFIX))
+        if len(names) > 1 and name == names[0] and not is_sidecar:
+            yield codes.SERVICE_TWINS(service=name, names=names)
+    called = {item.service for proxy in evidence.traffic.proxies for item in proxy.needs.upstreams}
+    used = Spellings(evidence.services | called)
+    for kind, name in sorted(evidence.entries) if evidence.ignores_case else ():
+        for service in used.others(name) if kind in ANY_CASE_KINDS else ():
+            if (kind, service) not in evidence.entries:
+                yield codes.OTHER_SPELLING_APPLIES(kind=kind, name=name, service=service)
+    for row in evidence.intentions:
+        names = (destination_of(row)[0],) if row.source_peer else (source_of(row)[0], destination_of(row)[0])
+        for name in names if row.ports or not allows_all(row) else ():
+            for service in registered.others(name):
+                yield codes.OTHER_SPELLING_APPLIES(kind="the intention", name=describe(row), service=service)
+
+
+@complete_rule
+def instance_ids(evidence: Evidence) -> Iterator[Finding]:
+    """The intentions that name an instance without its service, as a file may."""
+    services = {proxy.instance: proxy.service for proxy in evidence.traffic.proxies}
+    for row in evidence.intentions:
+        source = "" if row.source_service or row.source_peer else row.source_name
+        destination = "" if row.destination_service else row.destination_name
+        for name in dict.fromkeys(filter(None, (source, destination))):
+            if services.get(name, name) != name and name not in evidence.services:
+                yield codes.INTENTION_NAMES_INSTANCE(name=describe(row), id=name, service=services[name])

@@ -1,0 +1,127 @@
+"""The response to a write warns of a rule that will not do what it says."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftstate.model.values.input_warnings import WARNING_HEADER
+from tests.support.api.http_api import Node, serving
+
+DENY = {"Action": "deny"}
+KEYS = {"Remote": {"URI": "https://login.example/keys"}}
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    async with serving(tmp_path) as running:
+        await running.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+        for service in "web", "api":
+            await register(running, "far", {"Service": service, "ID": f"{service}-1"})
+        yield running
+
+
+async def register(node: Node, host: str, service: dict[str, Any], **fields: Any) -> None:
+    await node.put("/v1/catalog/register", {"Node": host, "Address": "10.0.0.9", "Service": service, **fields})
+
+
+async def warnings(node: Node, body: Any, path: str = "/v1/config") -> list[str]:
+    async with node.http.put(node.url + path, json=body) as response:
+        assert response.status == 200, await response.text()
+        return response.headers.getall(WARNING_HEADER, [])
+
+
+def entry(*sources: dict[str, Any], name: str = "api") -> dict[str, Any]:
+    return {"Kind": "service-intentions", "Name": name, "Sources": list(sources)}
+
+
+def on_header(name: str) -> dict[str, Any]:
+    return {"Permissions": [DENY | {"HTTP": {"Header": [{"Name": name, "Present": True}]}}]}
+
+
+async def test_a_file_does_not_resolve_an_instances_id_and_suggests_its_full_name(node: Node) -> None:
+    (text,) = await warnings(node, entry({"Name": "web-1"} | DENY))
+    assert text.endswith("write it as web:web-1")
+    assert "SourceService" not in (await node.get("/v1/connect/intentions"))[0]
+    (text,) = await warnings(node, entry({"Name": "web", "Action": "allow"}, name="api-1"))
+    assert text.endswith("write it as api:api-1")
+    batch = [{"Intention": {"SourceName": "web-1", "DestinationName": "*"} | DENY}]
+    (text,) = await warnings(node, batch, "/v1/batch")
+    assert text in await node.put("/v1/batch/warnings", batch)
+    await register(node, "other", {"Service": "shop", "ID": "web-1"})
+    (text,) = await warnings(node, entry({"Name": "web-1"} | DENY))
+    assert text.endswith("write it as SERVICE:web-1")
+
+
+async def test_names_that_mean_what_they_say_get_no_warning(node: Node) -> None:
+    sources = [{"Name": name} | DENY for name in ("web", "web:web-1", "later", "*")]
+    assert await warnings(node, entry(*sources, {"Name": "web-1", "Peer": "eu"} | DENY)) == []
+    assert await warnings(node, DENY, "/v1/connect/intentions/exact?source=web-1&destination=api-1") == []
+
+
+@pytest.mark.parametrize(
+    ("header", "warns"),
+    [
+        ("Via", True),
+        ("x_envoy_internal", True),
+        (":scheme", True),
+        ("X-Forwarded-Client-Cert", False),
+        ("X-A", False),
+    ],
+)
+async def test_a_permission_on_a_proxys_own_header_warns_without_any_envoy(
+    node: Node, header: str, warns: bool
+) -> None:
+    exact = "/v1/connect/intentions/exact?source=web&destination=api"
+    for found in (
+        await warnings(node, entry({"Name": "web"} | on_header(header))),
+        await warnings(node, on_header(header), exact),
+    ):
+        assert [f"Permissions[0]: proxies add, change or remove {header!r}" in text for text in found] == [
+            True
+        ] * warns
+
+
+async def test_a_claim_header_of_several_providers_warns(node: Node) -> None:
+    forwarding = {"ClaimHeaders": [{"Name": "X-Role", "Path": ["role"]}]}
+    for name, expected in ("one", []), ("two", [True]):
+        await node.put(
+            "/v1/config", {"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": KEYS, "Forwarding": forwarding}
+        )
+        found = await warnings(node, entry({"Name": "web"} | on_header("x-role")))
+        assert ["one and two all set 'x-role'" in text for text in found] == expected
+
+
+@pytest.mark.parametrize(
+    ("earlier", "warns"),
+    [
+        ({"PathRegex": "/api/v[0-9]+/admin"}, True),
+        ({"PathRegex": r".*\.txt"}, True),
+        ({"PathRegex": "/shop/.*|/api/x"}, True),
+        ({"PathRegex": "/shop/.*"}, False),
+        ({"PathPrefix": "/api/admin"}, False),
+        ({"Header": [{"Name": "X-Forwarded-Client-Cert", "Present": True}]}, True),
+    ],
+)
+async def test_a_route_that_a_request_may_get_past_warns(node: Node, earlier: dict[str, Any], warns: bool) -> None:
+    routes = [
+        {"Match": {"HTTP": earlier}, "Destination": {"Service": "web"}},
+        {"Match": {"HTTP": {"PathPrefix": "/api/"}}, "Destination": {"PrefixRewrite": "/"}},
+    ]
+    found = await warnings(node, {"Kind": "service-router", "Name": "api", "Routes": routes})
+    assert ["Routes[0]" in text for text in found] == [True] * warns
+
+
+@pytest.mark.parametrize("destination", ["api", "api-1", "api:api-1", "*"])
+async def test_a_denial_warns_while_the_destinations_agent_is_down(node: Node, destination: str) -> None:
+    path = f"/v1/connect/intentions/exact?source=web&destination={destination}"
+    proxy = {"DestinationServiceName": "api", "DestinationServiceID": "api-1"}
+    sidecar = {"Kind": "connect-proxy", "Service": "api-sidecar-proxy", "Port": 20000, "Proxy": proxy}
+    for status, expected in ("passing", []), ("critical", [True]):
+        await register(node, "far", sidecar, Check={"CheckID": "serfHealth", "Name": "agent", "Status": status})
+        assert ["the agent is down on far" in text for text in await warnings(node, DENY, path)] == expected
+    assert await warnings(node, {"Action": "allow"}, path) == []
+    assert await warnings(node, DENY, "/v1/connect/intentions/exact?source=api&destination=web") == []
