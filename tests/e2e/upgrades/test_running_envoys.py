@@ -65,7 +65,7 @@ def test_calls_continue_and_the_missed_denial_is_enforced(tmp_path: Path) -> Non
     http_port, grpc_port = free_ports(2)
     listeners = f"http_port = {http_port}\ngrpc_port = {grpc_port}"
     config.path.write_text(config.path.read_text().replace("http_port = 0", listeners, 1))
-    mesh = PairedMesh(f"127.0.0.1:{http_port}", default_allow=False)
+    mesh = PairedMesh(f"127.0.0.1:{http_port}", tmp_path, default_allow=False)
     ports = [mesh.ports["web", "api", pairing] for pairing in PAIRINGS]
     missed = Request("web", "api", "DELETE", "/?to=alt")
     stop = threading.Event()

@@ -10,19 +10,22 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import compress, product
 
+from raftstate.entries.envoy_differences import Difference
 from tests.support.promises import PATIENCE_S
 from tests.support.proxy_comparison import faults
-from tests.support.proxy_comparison.excuses import excuse
+from tests.support.proxy_comparison.excuses import Answer, answers, guarding_callers
 from tests.support.proxy_comparison.mesh import KINDS, PairedMesh, pairings_of
-from tests.support.proxy_comparison.model import Fate, Model
-from tests.support.proxy_comparison.scenario import ADMIN_TOKEN, CALLERS, GATEWAY, Scenario, protocol_of
-from tests.support.proxy_comparison.wire import Headers, Outcome, Request, body_of, comparable
+from tests.support.proxy_comparison.model import Fate, Model, Reading
+from tests.support.proxy_comparison.scenario import ADMIN_TOKEN, CALLERS, GATEWAY, KIND, Scenario, protocol_of
+from tests.support.proxy_comparison.wire import Outcome, Request, body_of, comparable
 
 CONCURRENT_REQUESTS = 8
 REPETITIONS_MAX = 60
 """Splitters are random, so a request is repeated until each pairing has shown the outcomes of all others."""
 _WITHOUT_OBSTACLE = ("nothing", "route", "errors", "token")
 """What ``why`` may say of an allowed request. The last two describe earlier requests."""
+_WITHOUT_CLIENT = Reading(sees_claims=False, sees_token=False)
+"""``why`` assumes that a request has a valid token, but knows none."""
 
 
 class Comparison:
@@ -47,52 +50,59 @@ class Comparison:
 
     def differences_in(self, scenario: Scenario) -> list[str]:
         model = Model(scenario, default_allow=self._mesh.default_allow)
-        self._mesh.configure(scenario.entries, scenario.health, scenario.protocol)
+        self._mesh.configure(scenario.entries, scenario.health, scenario.protocol, scenario.way)
+        self.counts[f"written by: {scenario.way}"] += 1
         with ThreadPoolExecutor(CONCURRENT_REQUESTS) as pool:
-            answers = pool.submit(list[str], self._ask_commands(scenario, model))
-            texts = pool.map(partial(self._compare, scenario, model), scenario.requests)
+            by_commands = pool.submit(list[str], self._ask_commands(scenario, model))
+            texts = pool.map(partial(self.compare, model), scenario.requests)
             suspects = list(compress(scenario.requests, texts))
-        found = answers.result()
+        found = [*self._missing_warnings(model), *by_commands.result()]
         for request in suspects:
-            if text := self._compare(scenario, model, request):
+            if text := self.compare(model, request):
                 found.append(described(request, text))
             else:
                 self.counts["requests that differed only once"] += 1
         return found
 
-    def _compare(self, scenario: Scenario, model: Model, request: Request) -> str:
+    def compare(self, model: Model, request: Request) -> str:
+        """Send a request through each pairing, and describe the first difference; empty if there is none."""
         fates = model.fates(request)
         self.counts["allowed requests" if fates[0].is_allowed else "denied requests"] += 1
         seen = {pairing: set[Outcome]() for pairing in pairings_of(request)}
         pending = list(seen)
-        anonymous = request._replace(headers=_without_token(request.headers))
-        needs_token = not any(fate.is_allowed for fate in model.fates(anonymous))
         for _ in range(REPETITIONS_MAX if len(fates) > 1 else 1):
             for pairing in pending:
                 outcome = self._mesh.call(pairing, request)
-                if row := excuse(model, request, pairing, outcome):
-                    self.counts[f"excused: {row.name}"] += 1
+                expected = answers(model, request, pairing)
+                answer = next((item for item in expected if fulfills(outcome, item.fate, model)), None)
+                if outcome == Outcome(400) and model.may_reject_rewrite(request):
+                    if pairing.caller in guarding_callers(model, request, self._mesh.warnings):
+                        answer = Answer(fates[0], fates[0]._replace(status=400), (Difference.REWRITE_GUARD,))
+                    else:
+                        answer = answer or Answer(fates[0], fates[0])
+                if answer is None:
+                    return f"{pairing} got {outcome[:4]}, but the manual says {[item.fate for item in expected]}"
+                self.counts.update(f"excused: {row.name}" for row in answer.rows)
+                if (usual := _as_usual(outcome, answer)) is None:
                     del seen[pairing]
-                    continue
-                is_guarded = outcome == Outcome(400) and model.may_reject_rewrite(request)
-                if not (is_guarded or any(_fulfills(outcome, fate, scenario.protocol) for fate in fates)):
-                    expected = [(fate.instance, fate.is_allowed, fate.request.target) for fate in fates]
-                    return f"{pairing} got {outcome[:4]}, but the manual says {expected}"
-                if scenario.uses_jwt and outcome == Outcome(401):  # `Difference.JWT_STATUS`
-                    outcome = Outcome(403)
-                if not needs_token:  # `Difference.UNNEEDED_JWT`
-                    outcome = outcome._replace(request_headers=_without_token(outcome.request_headers))
-                seen[pairing].add(outcome)
+                else:
+                    seen[pairing].add(usual)
             everything = set[Outcome]().union(*seen.values())
             if not (pending := [key for key, outcomes in seen.items() if outcomes != everything]):
                 return ""
         return first_difference({str(pairing): outcomes for pairing, outcomes in seen.items()})
 
+    def _missing_warnings(self, model: Model) -> Iterator[str]:
+        for name, kind in product(sorted(model.unmatched_ids()), KINDS):
+            id = name.replace(KIND, kind)
+            if not any(f"{id.partition('-')[0]}:{id}" in text for text in self._mesh.warnings):
+                yield f"no warning says that the intention for {id} is ignored: {self._mesh.warnings}"
+
     def _ask_commands(self, scenario: Scenario, model: Model) -> Iterator[str]:
         """Ask what ``intentions check`` and ``why`` print."""
         api = self._mesh.api
         for caller, service, kind in product(CALLERS, ("api", "alt"), KINDS):
-            pair = {"source": caller, "destination": f"{service}-{kind}"}
+            pair = {"source": f"{caller}-{kind}", "destination": f"{service}-{kind}"}
             verdict = api.get("/v1/connect/intentions/check", pair).json()
             intention = model.intention(caller, service)
             if (verdict["Allowed"], "ByRequest" in verdict) != (
@@ -104,7 +114,8 @@ class Comparison:
             return  # `why` reports that first
         requests = [item._replace(headers=()) for item in scenario.requests if item.caller != GATEWAY]
         for request, kind in zip(requests, KINDS, strict=False):
-            verdicts = {fate.is_allowed for fate in model.fates(request.plus("authorization", ADMIN_TOKEN))}
+            with_token = request.plus("authorization", ADMIN_TOKEN)
+            verdicts = {fate.is_allowed for fate in model.fates(with_token, _WITHOUT_CLIENT)}
             if len(verdicts) > 1 or model.may_reject_rewrite(request):
                 continue
             question = {"source": request.caller, "destination": f"{request.upstream}-{kind}"}
@@ -120,19 +131,24 @@ def described(request: Request, text: str) -> str:
     return re.sub(r"([\w.-]{20})[\w.-]{50,}", r"\1…", f"{request}\n    {text}")
 
 
-def _without_token(headers: Headers) -> Headers:
-    return tuple(item for item in headers if item[0].lower() != "authorization")
+def _as_usual(outcome: Outcome, answer: Answer) -> Outcome | None:
+    """Return an outcome without what its rows have changed; None if they have kept the request from arriving."""
+    if not answer.rows:
+        return outcome
+    if answer.fate.is_allowed:
+        return outcome._replace(request_headers=comparable(answer.usual.request.headers))
+    return None if answer.usual.is_allowed or answer.fate.status == 400 else Outcome(answer.usual.status)
 
 
-def _fulfills(outcome: Outcome, fate: Fate, protocol: str) -> bool:
+def fulfills(outcome: Outcome, fate: Fate, model: Model) -> bool:
+    """Whether the client and the instance have got what a fate says."""
     if not fate.is_allowed:
-        return not outcome.receivers and outcome.status in ((0,) if protocol == "tcp" else (400, 401, 403))
+        return outcome == Outcome(0 if model.is_tcp else fate.status)
     request = fate.request
     wish = "".join(request.values("x-app")) or ("101" if request.values("upgrade") else "200")
-    changed = {name for name, _ in set(outcome.request_headers) ^ set(comparable(request.headers))}
     return (
         outcome[:3] == (int(wish.replace("early", "401")), (fate.instance,), f"{request.method} {request.target}")
-        and changed <= {"authorization"}  # a verified token is removed
+        and outcome.request_headers == comparable(request.headers)
         and (wish == "early" or outcome.request_checksum == zlib.crc32(body_of(request.body_size)))
     )
 

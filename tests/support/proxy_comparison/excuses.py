@@ -1,31 +1,93 @@
-"""Recognizes the deliberate differences. Each excuses only a rejection, and never a request that arrives."""
+"""The rows of the table of differences. Each says exactly what a proxy does instead of what the manual says.
+
+A row computes its answer from the manual's, so anything else in the same place is a difference. No row lets a denied
+request arrive. Only `REWRITE_GUARD` lets one reach the wrong service, and only if its router's write has warned.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
 from raftstate.entries.envoy_differences import Difference
-from tests.support.proxy_comparison.mesh import ENVOY, Pairing
-from tests.support.proxy_comparison.model import Model, is_unusual
-from tests.support.proxy_comparison.wire import Outcome, Request
+from tests.support.proxy_comparison.mesh import BUILTIN, ENVOY, Pairing
+from tests.support.proxy_comparison.model import (
+    MANUAL,
+    Fate,
+    Model,
+    Reading,
+    is_unusual,
+    role_of,
+    with_token_consumed,
+)
+from tests.support.proxy_comparison.wire import Request
+
+_READINGS: dict[Difference, dict[str, Any]] = {
+    Difference.METHOD_OVERRIDE: {"by_one_permission": True},
+    Difference.UNICODE: {"knows_unicode": False},
+    Difference.MANY_VALUES: {"values_max": 2},
+}
+"""The fields of `Reading` that a row changes."""
 
 
-def excuse(model: Model, request: Request, pairing: Pairing, outcome: Outcome) -> Difference | None:
-    """Return the row by which one proxy may reject a request that the other would forward."""
-    if outcome.receivers:
-        return None
-    if outcome.status == 400 and is_unusual(request) and model.may_reject_rewrite(request):
-        may_hide_from_regex = "%" in request.target.partition("?")[0] and "PathRegex" in repr(model.routes(request))
-        if pairing.caller == ENVOY or may_hide_from_regex:
-            return Difference.REWRITE_GUARD
-    if pairing.callee != ENVOY:
-        return None
-    if outcome.status == 400 and request.values("trace_id"):
-        return Difference.UNDERSCORES
-    for fate in model.fates(request) if outcome.status in (401, 403) else ():
-        rules = repr(model.intention(request.caller, fate.instance[:3]))
-        if "Methods" in rules and request.values("x-http-method-override"):
-            return Difference.METHOD_OVERRIDE
-        if "[éè]" in rules and "%C3" in fate.request.target:
-            return Difference.UNICODE
-        if "'Regex" in rules and any(len(set(fate.request.values(name))) > 2 for name, _ in fate.request.headers):
-            return Difference.MANY_VALUES
-    return None
+class Answer(NamedTuple):
+    """What a pairing does where the manual has ``usual``, and the rows that say so."""
+
+    usual: Fate
+    fate: Fate
+    rows: tuple[Difference, ...] = ()
+
+
+def answers(model: Model, request: Request, pairing: Pairing, reading: Reading = MANUAL) -> list[Answer]:
+    """Return what may become of a request that the calling proxy forwards."""
+    fates = model.fates(request, reading)
+    if pairing.callee != ENVOY or model.is_tcp:
+        return [Answer(fate, fate) for fate in fates]
+    return [_at_envoy(model, request, reading, number, fate) for number, fate in enumerate(fates)]
+
+
+def _at_envoy(model: Model, request: Request, reading: Reading, number: int, usual: Fate) -> Answer:
+    if request.values("trace_id") and model.matches_on_headers(usual.instance[:3]):
+        return Answer(usual, usual._replace(status=400), (Difference.UNDERSCORES,))
+    fate = usual
+    rows: list[Difference] = []
+    for row, fields in _READINGS.items():
+        reading = reading._replace(**fields)
+        stricter = model.fates(request, reading)[number]
+        if stricter.status not in (0, fate.status):
+            fate = stricter
+            rows.append(row)
+    answer = _with_envoys_jwt(model, request, fate)
+    if answer != fate:
+        rows.append(Difference.UNNEEDED_JWT if fate.is_allowed else Difference.JWT_STATUS)
+    return Answer(usual, answer, tuple(rows))
+
+
+def _with_envoys_jwt(model: Model, request: Request, fate: Fate) -> Fate:
+    """Envoy verifies every token before it decides, whether or not the request needs one."""
+    if not model.uses_jwt(fate.instance[:3]):
+        return fate
+    if fate.status == 403 and not role_of(request):
+        return fate._replace(status=401)
+    if fate.is_allowed and role_of(fate.request):
+        return fate._replace(request=with_token_consumed(fate.request))
+    return fate
+
+
+def guarding_callers(model: Model, request: Request, warnings: Sequence[str]) -> Iterator[str]:
+    """`Difference.REWRITE_GUARD`: yield the kinds of caller that may respond with 400 although the other does not."""
+    if not (is_unusual(request) and model.may_reject_rewrite(request)):
+        return
+    number = model.route_number(request)
+    if number or ".." in unquote(unquote(request.target.partition("?")[0])):
+        yield ENVOY
+    route = f"service-router '{request.upstream}-{BUILTIN}': Routes[{number}]: "
+    is_warned = any(text.startswith(route) and "PathRegex" in text for text in warnings)
+    if "%" in request.target.partition("?")[0] and is_warned:
+        yield BUILTIN
+
+
+def lost_connection_status(pairing: Pairing, protocol: str) -> int:
+    """`Difference.OWN_REPLIES`: return the status if the app closes its connection. gRPC has one for both."""
+    return 502 if pairing.callee == BUILTIN and protocol != "grpc" else 503

@@ -6,6 +6,7 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from tests.support.proxy_comparison.excuses import lost_connection_status
 from tests.support.proxy_comparison.mesh import PAIRINGS, PairedMesh, Pairing
 from tests.support.proxy_comparison.scenario import INSTANCES, SUBSETS, Entry, protocol_of, resolver
 from tests.support.proxy_comparison.wire import Request
@@ -101,7 +102,8 @@ def _problem(mesh: PairedMesh, story: Story, pairing: Pairing) -> str:
         return "" if is_right else f"expected {attempts} attempts, and got {at_one} and {at_all}"
     outcomes = [mesh.call(pairing, failing)[:2] for _ in range(story.count)]
     last = mesh.call(pairing, request)
-    statuses = {"hang": (504, 503) if story.protocol == "grpc" else (504,), "close": (503,), "early": (401,)}
+    statuses = {"hang": (504, 503) if story.protocol == "grpc" else (504,), "early": (401,)}
+    statuses["close"] = (lost_connection_status(pairing, story.protocol),)
     expected = [(status, (home,)) for status in statuses.get(story.fault) or [int(story.fault)]]
     has_failed = all(item in expected for item in (outcomes if story.kind == "burst" else outcomes[: TO_EJECT - 1]))
     has_stayed = last.receivers == (home,)

@@ -9,28 +9,29 @@ import base64
 import json
 import re
 import urllib.request
-import uuid
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from functools import cache, partial
 from http.server import ThreadingHTTPServer
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
 from cli.api.client import Api
+from raftstate.model.values.input_warnings import WarningsTo
 from tests.support.apps.threads import serving
 from tests.support.nodes.agent_process import LICTOR
 from tests.support.nodes.dev_agent import dev_agent, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
-from tests.support.proxy_comparison import wire
-from tests.support.proxy_comparison.scenario import CALLERS, GATEWAY, INSTANCES, SIGNER, UPSTREAMS, Entry
+from tests.support.proxy_comparison import ways, wire
+from tests.support.proxy_comparison.scenario import CALLERS, CLAIM, GATEWAY, INSTANCES, KIND, SIGNER, UPSTREAMS, Entry
 
 BUILTIN = "builtin"
 ENVOY = "envoy"
 KINDS = (BUILTIN, ENVOY)
 MARK_S = 10_000
+INTENTIONS = "service-intentions"
 
 
 class Pairing(NamedTuple):
@@ -50,14 +51,19 @@ def pairings_of(request: wire.Request) -> list[Pairing]:
 
 
 class PairedMesh:
-    def __init__(self, address: str, *, default_allow: bool) -> None:
+    def __init__(self, address: str, home: Path, *, default_allow: bool) -> None:
         self.api = Api(address, wait_s=PATIENCE_S)
         self.default_allow = default_allow
         keys = list(product((*CALLERS, GATEWAY), UPSTREAMS, PAIRINGS))
         self.ports = dict(zip(keys, free_ports(len(keys)), strict=True))
         envoys = (*CALLERS, *INSTANCES)
         self.admin_ports = dict(zip(envoys, free_ports(len(envoys)), strict=True))
-        self._written: dict[str, Entry] = {}
+        self.warnings: list[str] = []
+        """What the last writes have warned of."""
+        self.import_source: Callable[[], Api]
+        """Returns the cluster from which intentions are imported."""
+        self._home = home
+        self._written: dict[tuple[str, str], Entry] = {}
         self._health: dict[str, str] = {}
         self._runs = 0
 
@@ -77,60 +83,73 @@ class PairedMesh:
                 row |= {"Name": f"{name[:3]}-{kind}", "Port": apps[name], "Meta": {"version": name[-2:]}}
                 row["Check"] = {"TTL": "24h", "Status": "passing"}
             self.api.put("/v1/agent/service/register", row)
-        self._deny_unused_calls()
+        for name in CALLERS:
+            denial = {"Name": "*", "Action": "deny"}
+            self.api.put("/v1/config", {"Kind": INTENTIONS, "Name": name, "Sources": [denial]})
         listeners = [
             {"Name": kind, "Protocol": "http", "Port": self.ports[GATEWAY, "api", Pairing(BUILTIN, kind)]}
             for kind in KINDS
         ]
         self.api.put("/v1/config", {"Kind": "api-gateway", "Name": GATEWAY, "Listeners": listeners})
         keys = {"Local": {"JWKS": base64.b64encode(json.dumps({"keys": [SIGNER.jwk()]}).encode()).decode()}}
-        self.api.put(
-            "/v1/config", {"Kind": "jwt-provider", "Name": "login", "Issuer": "login", "JSONWebKeySet": keys}
-        )
-
-    def _deny_unused_calls(self) -> None:
-        """Spare the Envoys most of the filter chains that each wildcard intention would rebuild."""
-        services = sorted({f"{name[:3]}-{kind}" for name, kind in product(INSTANCES, KINDS)})
-        unused = {name: ["*"] for name in CALLERS} | {name: services for name in services if name.endswith(ENVOY)}
-        for name, sources in unused.items():
-            denials = [{"Name": source, "Action": "deny"} for source in sources]
-            self.api.put("/v1/config", {"Kind": "service-intentions", "Name": name, "Sources": denials})
+        provider = {"Kind": "jwt-provider", "Name": "login", "Issuer": "login", "JSONWebKeySet": keys}
+        self.api.put("/v1/config", provider | {"Forwarding": {"ClaimHeaders": [{"Name": CLAIM, "Path": ["role"]}]}})
 
     def _marked(self, entry: Entry) -> Entry:
-        """Put the run's number in a harmless setting, which shows when a destination's Envoy has got the write."""
-        if entry["Kind"] != "proxy-defaults":
-            return entry
+        """Put the write's number in a harmless setting, which shows when a destination's Envoy has got it."""
         return entry | {"Config": entry["Config"] | {"local_connect_timeout_ms": 1000 * (MARK_S + self._runs)}}
 
-    def configure(self, entries: Sequence[Entry], health: Mapping[str, str], protocol: str) -> None:
-        """Replace all entries in one write, and wait until the Envoys have applied them."""
+    def configure(
+        self, entries: Sequence[Entry], health: Mapping[str, str], protocol: str, way: str = "batch"
+    ) -> None:
+        """Replace all entries and intentions, and wait until the Envoys have applied them."""
         self._runs += 1
         for (name, status), kind in product(sorted(health.items() - self._health.items()), KINDS):
             self.api.put(f"/v1/agent/check/update/service:{name}-{kind}", {"Status": status})
         self._health = dict(health)
-        entries = [self._marked(entry) for entry in entries]
-        written = {}
+        written = self._for_both_kinds(entries, protocol)
+        intentions = _with_unused_calls_denied([written.pop(key) for key in list(written) if key[0] == INTENTIONS])
+        changes: list[Entry] = [
+            {"ConfigEntry": item} for key, item in written.items() if item != self._written.get(key)
+        ]
+        for kind, name in sorted(self._written.keys() - written.keys()):
+            changes.append({"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}})
+        for row in self.api.intentions.all().rows():
+            if row["DestinationName"] not in CALLERS:
+                changes.append({"Verb": "delete", "Intention": {"ID": row["ID"]}})
+        self._written = written
+        self.warnings = []
+        with WarningsTo(self.warnings.append):
+            self.api.put("/v1/batch", changes)
+            if way == "import":
+                ways.import_from(self.import_source(), self.api, intentions)
+            else:
+                ways.write(self.api, intentions, way, self._home / "intentions.json")
+        routers = [{"ConfigEntry": item} for key, item in written.items() if key[0] == "service-router"]
+        self.warnings += self.api.config.batch_warnings(routers) if routers else ()  # a response has only a few
+        self.api.config.put(self._marked(written["proxy-defaults", "global"]))
+        app_cluster = "config_dump?resource=dynamic_active_clusters&name_regex=local_app"
+        self._wait_for_text(INSTANCES, app_cluster, f'"{MARK_S + self._runs}s"')
+        self._wait_for_text(CALLERS, "clusters", f"run{self._runs}-")
+        self._wait_until_settled()
+
+    def _for_both_kinds(self, entries: Sequence[Entry], protocol: str) -> dict[tuple[str, str], Entry]:
+        """Return a seed's entries, with the names that this run uses."""
+        result = {}
         for kind in KINDS:
             route = {"Kind": "http-route", "Name": "api", "Rules": [{"Services": [{"Name": "api"}]}]}
             route["Parents"] = [{"Name": GATEWAY, "SectionName": kind}]
             text = json.dumps(entries if protocol == "tcp" else [*entries, route])
             text = text.replace("SUBSET", f"run{self._runs}")
             text = re.sub('("(?:Name|Service)": "(?:api|alt|front))"', rf'\1-{kind}"', text)
-            written |= {json.dumps(key): change for entry in json.loads(text) for key, change in _changes(entry)}
-        changes = [change for key, change in written.items() if change != self._written.get(key)]
-        changes += ({"Verb": "delete", **json.loads(key)} for key in sorted(self._written.keys() - written.keys()))
-        self.api.put("/v1/batch", changes)
-        self._written = written
-        app_cluster = "config_dump?resource=dynamic_active_clusters&name_regex=local_app"
-        self._wait_for_text(INSTANCES, app_cluster, f'"{MARK_S + self._runs}s"')
-        self._wait_for_text(CALLERS, "clusters", f"run{self._runs}-")
-        self._wait_until_settled()
+            result |= {(entry["Kind"], entry["Name"]): entry for entry in json.loads(text)}
+        return result
 
     def wait_for_inbound(self, service: str, text: str) -> None:
-        """Wait until a service's Envoys have a text in their configuration. That change cuts their calls."""
+        """Wait until a service's Envoys have a text in their configuration."""
         envoys = [name for name in self.admin_ports if name.startswith(service)]
         assert envoys
-        self._wait_for_text(envoys, "config_dump?resource=dynamic_listeners", text)
+        self._wait_for_text(envoys, "config_dump", text)
         self._wait_until_settled()
 
     def wait_for_agent(self) -> None:
@@ -165,14 +184,16 @@ class PairedMesh:
         return all(check["Status"] == "passing" for check in self.api.agent.checks().fetch().values())
 
 
-def _changes(entry: Entry) -> Iterator[tuple[Entry, Entry]]:
-    """Yield the changes of a batch that write an entry, each after what identifies its row."""
-    if entry["Kind"] != "service-intentions":
-        yield {"ConfigEntry": {"Kind": entry["Kind"], "Name": entry["Name"]}}, {"ConfigEntry": entry}
-    for source in entry.get("Sources", ()):
-        names = {"SourceName": source.pop("Name"), "DestinationName": entry["Name"]}
-        key = {"ID": str(uuid.uuid5(uuid.NAMESPACE_OID, repr(names)))}
-        yield {"Intention": key}, {"Intention": key | names | source}
+def _with_unused_calls_denied(entries: Sequence[Entry]) -> list[Entry]:
+    """Return ``service-intentions`` with a source for each instance, and the denials that spare Envoy some chains."""
+    services = sorted({f"{name[:3]}-{kind}" for name, kind in product(INSTANCES, KINDS)})
+    unused = [{"Name": name, "Action": "deny"} for name in services]
+    sources: dict[str, list[Entry]] = {name: list(unused) for name in services if name.endswith(ENVOY)}
+    for entry in entries:
+        for source in entry["Sources"]:
+            names = dict.fromkeys(source["Name"].replace(KIND, kind) for kind in KINDS)
+            sources.setdefault(entry["Name"], []).extend(source | {"Name": name} for name in names)
+    return [{"Kind": INTENTIONS, "Name": name, "Sources": items} for name, items in sources.items()]
 
 
 @contextmanager
@@ -180,8 +201,10 @@ def paired_mesh(home: Path, program: Sequence[str] = LICTOR, *, default_allow: b
     """Run the mesh with this checkout's program, or a release's."""
     home.mkdir(exist_ok=True)
     policy = f'default_intention_policy = "{"allow" if default_allow else "deny"}"'
-    with dev_agent(home, "-hcl", policy, program=program) as address:
-        mesh = PairedMesh(address, default_allow=default_allow)
+    with dev_agent(home, "-hcl", policy, program=program) as address, ExitStack() as stack:
+        mesh = PairedMesh(address, home, default_allow=default_allow)
+        (home / "source").mkdir()
+        mesh.import_source = cache(lambda: Api(stack.enter_context(dev_agent(home / "source")), wait_s=PATIENCE_S))
         with apps_and_proxies(mesh, home, program):
             yield mesh
 

@@ -9,7 +9,16 @@ from string import ascii_letters, digits
 from typing import NamedTuple
 from urllib.parse import parse_qs, unquote
 
-from tests.support.proxy_comparison.scenario import INSTANCES, ROLES, UPSTREAMS, Entry, Scenario
+from tests.support.proxy_comparison.scenario import (
+    CLAIM,
+    CLIENT_CERT,
+    INSTANCES,
+    KIND,
+    RESOLVING_WAYS,
+    ROLES,
+    Entry,
+    Scenario,
+)
 from tests.support.proxy_comparison.wire import Request
 
 
@@ -19,39 +28,80 @@ class Fate(NamedTuple):
     instance: str
     request: Request
     """As the instance gets it, if it is allowed."""
-    is_allowed: bool
+    status: int
+    """With which the destination's sidecar rejects it; 0 if it is allowed."""
+
+    @property
+    def is_allowed(self) -> bool:
+        return not self.status
+
+
+class Reading(NamedTuple):
+    """How permissions read a request. The default is the manual's, and a row of a table changes one field."""
+
+    by_one_permission: bool = False
+    """Whether one permission must allow a method and its override."""
+    knows_unicode: bool = True
+    values_max: int = 100
+    """How many different values of a header a regular expression can test."""
+    sees_claims: bool = True
+    sees_client_cert: bool = True
+    sees_token: bool = True
+
+
+MANUAL = Reading()
 
 
 class Model:
     def __init__(self, scenario: Scenario, *, default_allow: bool) -> None:
         self._entry = scenario.entry
+        self._resolves_ids = scenario.way in RESOLVING_WAYS
         self.health = scenario.health
+        self.is_tcp = scenario.protocol == "tcp"
         self._default = {"Action": "allow" if default_allow else "deny"}
 
-    def fates(self, request: Request) -> list[Fate]:
+    def fates(self, request: Request, reading: Reading = MANUAL) -> list[Fate]:
         match, destination = self.route(request)
         routed = _edited(_rewritten(request, match, destination), destination)
         fates = []
         for place, split_request in self._splits({"Service": request.upstream} | destination, routed, ()):
             for instance in self._instances(place):
-                forwarded = _authorized(self.intention(request.caller, instance[:3]), split_request)
-                fates.append(Fate(instance, forwarded or split_request, forwarded is not None))
+                fates.append(self._fate(instance, split_request, reading))
         return fates
+
+    def _fate(self, instance: str, request: Request, reading: Reading) -> Fate:
+        intention = self.intention(request.caller, instance[:3])
+        if self.is_tcp:
+            return Fate(instance, request, 0 if intention["Action"] == "allow" else 403)
+        return Fate(instance, *_Permissions(intention, reading).decide(request, uses_jwt=self.uses_jwt(instance[:3])))
 
     def intention(self, caller: str, service: str) -> Entry:
         """Return the most specific intention. The destination counts before the source."""
+        names = [f"{caller}:{caller}-{KIND}", *[f"{caller}-{KIND}"] * self._resolves_ids, caller, "*"]
         for destination in service, "*":
-            sources = {item["Name"]: item for item in self._entry("intentions", destination).get("Sources", ())}
-            if source := sources.get(caller) or sources.get("*"):
+            sources = {item["Name"]: item for item in self._sources(destination)}
+            if source := next(filter(None, map(sources.get, names)), None):
                 return dict(source)
         return self._default
 
+    def _sources(self, service: str) -> list[Entry]:
+        return list(self._entry("intentions", service).get("Sources", ()))
+
+    def uses_jwt(self, service: str) -> bool:
+        """Whether any intention of a service requires a JWT."""
+        return "'JWT'" in repr(self._sources(service))
+
+    def matches_on_headers(self, service: str) -> bool:
+        """Whether any permission of a service depends on a header, or the service's JWTs set one."""
+        return "'Header'" in repr(self._sources(service)) or self.uses_jwt(service)
+
+    def unmatched_ids(self) -> set[str]:
+        """Return the IDs of instances that are stored as the names of services."""
+        names = {item["Name"] for service in ("api", "alt", "*") for item in self._sources(service)}
+        return set() if self._resolves_ids else {name for name in names if KIND in name and ":" not in name}
+
     def routes(self, request: Request) -> list[Entry]:
         return list(self._entry("router", request.upstream).get("Routes", ()))
-
-    def splits_change_headers(self) -> bool:
-        splitters = [self._entry("splitter", name) for name in UPSTREAMS]
-        return any("RequestHeaders" in split for entry in splitters for split in entry.get("Splits", ()))
 
     def route(self, request: Request) -> tuple[Entry, Entry]:
         """Return the match and the destination of the first route that matches."""
@@ -59,6 +109,11 @@ class Model:
             if _route_matches(route["Match"]["HTTP"], request):
                 return route["Match"]["HTTP"], route["Destination"]
         return {}, {}
+
+    def route_number(self, request: Request) -> int:
+        """Return the position of that route."""
+        match, _ = self.route(request)
+        return next(number for number, route in enumerate(self.routes(request)) if route["Match"]["HTTP"] is match)
 
     def may_reject_rewrite(self, request: Request) -> bool:
         """Whether a rewrite might take the request out of its prefix, or past another route."""
@@ -172,60 +227,107 @@ def _normalized(path: str) -> str:
     return "/" if relative == "." else "/" + relative + "/" * path.endswith(("/", "/.", "/.."))
 
 
-def _authorized(intention: Entry, request: Request) -> Request | None:
-    """Return the request as it is forwarded; None if it is denied."""
-    if not (permissions := intention.get("Permissions")):
-        return request if intention["Action"] == "allow" else None
-    if re.search("'Path[EPR]|':path", repr(permissions)):
+def role_of(request: Request) -> str:
+    """Return the claim of a request's token; empty if it has no valid one."""
+    return ROLES.get("".join(request.values("authorization")), "")
+
+
+def without(request: Request, *names: str) -> Request:
+    return request._replace(headers=tuple(item for item in request.headers if item[0].lower() not in names))
+
+
+def with_token_consumed(request: Request) -> Request:
+    """Return a request as it is forwarded once its token is verified."""
+    return without(request, "authorization").plus(CLAIM, role_of(request))
+
+
+class _Permissions:
+    def __init__(self, intention: Entry, reading: Reading) -> None:
+        self._action = intention.get("Action")
+        self._permissions: list[Entry] = intention.get("Permissions", [])
+        self._reading = reading
+
+    def decide(self, request: Request, *, uses_jwt: bool) -> tuple[Request, int]:
+        """Return the request as it is forwarded, and the status of its rejection."""
+        request = without(request, CLIENT_CERT, *[CLAIM] * uses_jwt)
+        if re.search("'Path[EPR]|':path", repr(self._permissions)):
+            path, mark, query = request.target.partition("?")
+            if not (path := _normalized(path)):
+                return request, 400
+            request = request._replace(target=path + mark + query)
+        request = request.plus(CLIENT_CERT, f"/svc/{request.caller}")
+        if not self._permissions:
+            return request, 0 if self._action == "allow" else 403
+        view = self._view(request, is_verified=uses_jwt and bool(role_of(request)))
+        methods = (request.method, *request.values("x-http-method-override"))
+        required = []
+        for group in [methods] if self._reading.by_one_permission else [(method,) for method in methods]:
+            first = self._first_match(view, group)
+            if first is None or first["Action"] == "deny":
+                return request, 403
+            required += self._providers(view, group)
+            if group[0] == "HEAD" and "Methods" not in first["HTTP"]:
+                required += self._providers(view, ("GET",))
+        if not required:
+            return request, 0
+        if not role_of(request):
+            return request, 401
+        if role_of(request) != "admin" and any("VerifyClaims" in item for item in required):
+            return request, 403
+        return with_token_consumed(request), 0
+
+    def _view(self, request: Request, *, is_verified: bool) -> Request:
+        """Return a request with the headers that permissions see."""
+        if is_verified and self._reading.sees_claims:
+            request = request.plus(CLAIM, role_of(request))
+        if is_verified and not self._reading.sees_token:
+            request = without(request, "authorization")
+        return request if self._reading.sees_client_cert else without(request, CLIENT_CERT)
+
+    def _first_match(self, request: Request, methods: tuple[str, ...]) -> Entry | None:
+        matches = (
+            item
+            for item in self._permissions
+            if self._covers(item, request, methods, loosely=item["Action"] == "deny")
+        )
+        return next(matches, None)
+
+    def _providers(self, request: Request, methods: tuple[str, ...]) -> list[Entry]:
+        """A request needs the token of each permission that may match it, up to the first that does."""
+        providers = []
+        for item in self._permissions:
+            if "JWT" in item and self._covers(item, request, methods, loosely=True):
+                providers += item["JWT"]["Providers"]
+            if item is self._first_match(request, methods):
+                break
+        return providers
+
+    def _covers(self, permission: Entry, request: Request, methods: tuple[str, ...], *, loosely: bool) -> bool:
+        """Whether a permission matches every reading of a request or, if ``loosely``, any."""
+        match = permission["HTTP"]
+        combine = any if loosely else all
         path, mark, query = request.target.partition("?")
-        if not (path := _normalized(path)):
-            return None
-        request = request._replace(target=path + mark + query)
-    for method in request.method, *request.values("x-http-method-override"):
-        first = _first_match(permissions, request, method)
-        if first is None or first["Action"] == "deny":
-            return None
-        methods = (method, "GET") if method == "HEAD" and "Methods" not in first["HTTP"] else (method,)
-        if not all(_has_tokens(permissions, request, item) for item in methods):
-            return None
-    return request
-
-
-def _first_match(permissions: list[Entry], request: Request, method: str) -> Entry | None:
-    return next(
-        (item for item in permissions if _covers(item, request, method, loosely=item["Action"] == "deny")), None
-    )
-
-
-def _has_tokens(permissions: list[Entry], request: Request, method: str) -> bool:
-    """A request needs the token of each permission that may match it, up to the first that does."""
-    role = ROLES.get("".join(request.values("authorization")))
-    for item in permissions:
-        if "JWT" in item and _covers(item, request, method, loosely=True):
-            accepted = ("admin",) if "VerifyClaims" in item["JWT"]["Providers"][0] else ("admin", "user")
-            if role not in accepted:
+        paths = (path, re.sub("/+", "/", re.sub(";[^/]*", "", path)))
+        readings = {":path": [item + mark + query for item in paths]}
+        readings[":method"] = [request.method, *request.values("x-http-method-override")]
+        for test in match.get("Header", ()):
+            values = readings.get(test["Name"]) or _values(request, test["Name"])
+            if not self._header_matches(test, values, permission["Action"], loosely=loosely):
                 return False
-        if item is _first_match(permissions, request, method):
-            break
-    return True
+        if not combine(method in match.get("Methods", [method]) for method in methods):
+            return False
+        rule = {key: unquote(value) for key, value in match.items() if key.startswith("Path")}
+        needs_unicode = "[éè]" in rule.get("PathRegex", "") and not unquote(path).isascii()
+        if needs_unicode and not self._reading.knows_unicode:
+            return loosely
+        return combine(_holds(rule, unquote(item)) for item in paths)
 
-
-def _covers(permission: Entry, request: Request, method: str, *, loosely: bool) -> bool:
-    """Whether a permission matches every reading of a request or, if ``loosely``, any."""
-    match = permission["HTTP"]
-    combine = any if loosely else all
-    path, mark, query = request.target.partition("?")
-    paths = (path, re.sub("/+", "/", re.sub(";[^/]*", "", path)))
-    readings = {":path": [item + mark + query for item in paths]}
-    readings[":method"] = [request.method, *request.values("x-http-method-override")]
-    for test in match.get("Header", ()):
-        values = readings.get(test["Name"]) or _values(request, test["Name"])
+    def _header_matches(self, test: Entry, values: list[str], action: str, *, loosely: bool) -> bool:
         invert = test.get("Invert", False)
+        if not values:
+            return bool(invert) and ("Present" in test or action == "deny")
+        if loosely == invert and "Regex" in test and len(set(values)) > self._reading.values_max:
+            return loosely
         if loosely != invert and test["Name"] != ":path":
             values = values + [part.strip() for value in values for part in value.split(",")]
-        if not values and not (invert and ("Present" in test or permission["Action"] == "deny")):
-            return False
-        if values and not combine(_holds(test, value) != invert for value in values):
-            return False
-    rule = {key: unquote(value) for key, value in match.items() if key.startswith("Path")}
-    return method in match.get("Methods", [method]) and combine(_holds(rule, unquote(item)) for item in paths)
+        return (any if loosely else all)(_holds(test, value) != invert for value in values)

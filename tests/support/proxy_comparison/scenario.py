@@ -20,6 +20,14 @@ SUBSETS = ("SUBSET-v1", "SUBSET-v2")
 """Each run gives the subsets new names, so that the proxies forget their ejections."""
 EVERY = "SUBSET-all"
 REQUESTS = 30
+WAYS = ("batch", "command", "entry", "apply", "older API", "import")
+"""How a seed's intentions are written."""
+RESOLVING_WAYS = ("command", "older API")
+"""The ways in which an instance's ID stands for the instance."""
+KIND = "KIND"
+"""In the ID of an instance. Such a source is written once for each kind of proxy."""
+CLAIM = "x-role"
+CLIENT_CERT = "x-forwarded-client-cert"
 
 SIGNER = Signer()
 ROLES = {f"Bearer {SIGNER.token(iss='login', role=role, exp=2**32)}": role for role in ("admin", "user")}
@@ -57,6 +65,12 @@ _HEADERS = {
     "Upgrade": ("websocket", "WebSocket"),
 }
 _MATCHED = _HEADERS | {":authority": _HEADERS["Host"], ":method": ("GET", "POST"), ":path": ("/admin", "/api?q=1")}
+_PERMITTED = {
+    CLAIM: ("admin", "user"),
+    "Authorization": ("Bearer abc", "Bearer "),
+    CLIENT_CERT: tuple(f"/svc/{name}" for name in CALLERS),
+}
+"""The headers that only permissions match on."""
 
 
 def protocol_of(seed: int) -> str:
@@ -75,7 +89,8 @@ class Scenario:
         self._random = random.Random(seed)
         self._matches: list[Entry] = []
         self.protocol = protocol_of(seed)
-        self.uses_jwt = self.protocol != "tcp" and self._chance(0.25)
+        self.way = self._pick(*WAYS)
+        self.uses_jwt = self.protocol != "tcp" and self._chance(0.3)
         states = self._pick(*[["passing"]] * 3, ["passing", "warning", "critical"], ["warning", "critical"])
         self.health = {name: self._pick(*states) for name in INSTANCES}
         self.entries = [*self._defaults(), *self._resolvers(), *self._intentions()]
@@ -154,7 +169,15 @@ class Scenario:
                 ]
                 yield {"Kind": "service-splitter", "Name": name, "Splits": splits}
 
+    def _identity_match(self) -> Entry:
+        name = self._pick(*_PERMITTED, CLAIM) if self.uses_jwt else CLIENT_CERT
+        value = self._pick(*_PERMITTED[name])
+        tests: list[Entry] = [{"Present": True}, {"Suffix": value}, {"Contains": value}, {"Regex": f".*{value}"}]
+        return {"Name": name, **self._pick(*tests), **self._maybe(0.25, Invert=True)}
+
     def _header_match(self, *, in_route: bool) -> Entry:
+        if not in_route and self._chance(0.7 if self.uses_jwt else 0.15):
+            return self._identity_match()
         name = self._pick("x-team", *_MATCHED)
         value = self._pick(*_MATCHED[name])[:60]
         regexes = (f"{re.escape(value[:2])}.*", f"^{re.escape(value)}$", "[a-z]+", "^(.*; )?beta=1(;.*)?$")
@@ -171,7 +194,8 @@ class Scenario:
         )
         match |= self._maybe(0.25, Methods=self._several(_METHODS, 3))
         headers = [self._header_match(in_route=in_route) for _ in range(self._pick(1, 1, 2))]
-        match |= self._maybe(0.3 if match else 1, Header=headers)
+        usual = 0.6 if self.uses_jwt and not in_route else 0.3
+        match |= self._maybe(usual if match else 1, Header=headers)
         if in_route:
             exact = self._pick("1", "on", "a b", "a%20b", "a+b", "a@b")
             test = self._pick({"Present": True}, {"Exact": exact}, {"Regex": self._pick("[0-9]+", "a.b", ".")})
@@ -211,6 +235,9 @@ class Scenario:
     def _intentions(self) -> Iterator[Entry]:
         for destination in "api", "alt", "*":
             names = sorted({*self._several((*CALLERS, "*"), 2), self._pick("*", "*", GATEWAY)})
+            if self._chance(0.3):
+                caller = self._pick(*CALLERS)
+                names.append(self._pick(f"{caller}:{caller}-{KIND}", f"{caller}-{KIND}"))
             sources = [self._source(name, destination) for name in names]
             yield {"Kind": "service-intentions", "Name": destination, "Sources": sources}
 
@@ -246,6 +273,8 @@ class Scenario:
             yield self._pick(("x-team", ""), (trace, "7"), ("x-http-method-override", self._pick(*_METHODS)))
         if self.uses_jwt and self._chance(0.8):
             yield "Authorization", self._pick(*_TOKENS)
+        if self._chance(0.25 if CLAIM in wanted or CLIENT_CERT in wanted else 0.03):
+            yield self._pick((CLAIM, "admin"), (CLIENT_CERT, f"URI=spiffe://forged/svc/{self._pick(*CALLERS)}"))
 
     def _request(self) -> Request:
         """Return a request that is near one of the matches."""

@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import itertools
 import random
+import re
 import socket
 import zlib
 from collections import defaultdict
@@ -22,8 +23,11 @@ import h2.exceptions
 Headers = tuple[tuple[str, str], ...]
 TIMEOUT_S = 15.0
 FRAME = b"\x81\x02hi"
-_OWN_HEADERS = ("via", "date", "server", "connection", "transfer-encoding", "content-length", "te", "x-case")
-_OWN_PREFIXES = (":", "x-envoy-", "x-lictor-", "x-forwarded-")
+_OWN_HEADERS = (
+    ":method", ":path", ":scheme", ":status", "connection", "content-length", "date", "te", "transfer-encoding",
+    "via", "x-case", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto",
+)  # fmt: skip
+_CLIENT_CERT = re.compile(r"By=spiffe://[^;,]+;Hash=[0-9a-f]{64};URI=spiffe://[^;,]+/dc/dc1(/svc/\w+)")
 _GRPC_STATUSES = {"7": 403, "16": 401, "13": 400, "14": 503, "4": 504}
 
 
@@ -66,12 +70,16 @@ def body_of(size: int) -> bytes:
 
 
 def comparable(headers: Iterable[tuple[str, str]]) -> Headers:
-    """Return sorted headers, without `Difference.OWN_HEADERS`, and with repeated ones joined."""
+    """Return sorted headers, without `Difference.OWN_HEADERS`, and with repeated ones joined.
+
+    Of a well-formed ``X-Forwarded-Client-Cert``, only the caller remains.
+    """
     values = defaultdict(list)
     for written, value in headers:
         name = written.lower().replace(":authority", "host")
-        if name not in _OWN_HEADERS and not name.startswith(_OWN_PREFIXES):
-            values[name].append(value)
+        caller = _CLIENT_CERT.fullmatch(value) if name == "x-forwarded-client-cert" else None
+        if name not in _OWN_HEADERS:
+            values[name].append(caller[1] if caller else value)
     return tuple(sorted((name, ",".join(items)) for name, items in values.items()))
 
 
@@ -230,5 +238,4 @@ def call(port: int, request: Request) -> Outcome:
     outcome = Outcome(status, tuple(item[0] for item in seen), *seen[0][1:]) if seen else Outcome(status)
     if "x-from-app" in dict(reply):
         return outcome._replace(response_headers=comparable(reply), response_body=content)
-    status = _GRPC_STATUSES.get(dict(reply).get("grpc-status", ""), status)
-    return outcome._replace(status={502: 503, 408: 504}.get(status, status))  # `Difference.OWN_REPLIES`
+    return outcome._replace(status=_GRPC_STATUSES.get(dict(reply).get("grpc-status", ""), status))
