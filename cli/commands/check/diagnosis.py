@@ -25,6 +25,8 @@ _CHECKS = {
     "name": "names",
 }
 """The check for each ``Cause``. The other causes concern applications and their configuration."""
+_FAILING_CODES = ("hosts-refuse-cluster",)
+"""The problems that fail their check, because no measurement shows them."""
 
 
 def _check_of(problem: Problem) -> str:
@@ -41,7 +43,7 @@ def _check_of(problem: Problem) -> str:
 def diagnosed(name: str, measured: Iterable[Finding], problems: Sequence[Problem]) -> Iterator[Finding]:
     """Yield a check's lines: what it has measured, and then its problems with their remedies.
 
-    Only a measurement fails a check, so a new rule of ``status`` changes no exit code. It may be the stricter one:
+    A new rule of ``status`` changes no exit code, unless it is in `_FAILING_CODES`. A measurement may be stricter:
     one dead agent fails its check, and is only a warning there.
     """
     own = {problem["Text"]: problem for problem in problems if _check_of(problem) == name}
@@ -56,5 +58,6 @@ def diagnosed(name: str, measured: Iterable[Finding], problems: Sequence[Problem
             yield finding
     has_failed = FAILED in statuses.values()
     for text, problem in own.items():
-        status = FAILED if has_failed and problem["Level"] < Severity.WARNING else WARNING
+        fails = problem.get("Code") in _FAILING_CODES or (has_failed and problem["Level"] < Severity.WARNING)
+        status = FAILED if fails else WARNING
         yield Finding(name, statuses.get(text, status), text, problem["Remedy"])
