@@ -11,10 +11,12 @@ import msgspec
 
 from node.backend.protocol.consensus_rpcs import GetUnreachable
 from node.backend.protocol.declarations import A, OperatorRpc, encode_rpc
+from node.backend.protocol.operator_rpcs import GetFeatureLevel
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.backend.rpc.client import ClientConnection, dial
 from node.errors import Unreachable
 from node.security.tls.contexts import ALPN_PEER, ALPN_RPC, offer_protocols
+from node.server.backend.silent_servers import SilentServers
 from raftstate.transport.link import server_address
 
 DIAL_TIMEOUT_S = 1.0
@@ -22,6 +24,7 @@ DIAL_TIMEOUT_S_MAX = 8.0
 """A handshake that fails doubles the next one's timeout up to this, because the link may only be slow."""
 CALLER_WAIT_S = 1.1 * DIAL_TIMEOUT_S
 """How long a caller waits for each address. It is enough to get the error of a first attempt."""
+PROBE_TIMEOUT_S = 30.0
 
 
 async def call_server(connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
@@ -56,6 +59,7 @@ class PeerConnections:
         self._unreachable_since: dict[str, float] = {}
         self._dial_timeouts_s: dict[str, float] = {}
         """By address, where the last attempt has failed after its TCP connection was accepted."""
+        self._silent = SilentServers(self._probe)
         self._closed = False
 
     def set_context(self, context: ssl.SSLContext) -> None:
@@ -86,6 +90,20 @@ class PeerConnections:
         if not task.done():
             raise Unreachable(f"server {node} at {address} has not completed its handshake yet")
         return task.result()
+
+    async def ask(self, node: str, address: str, request: bytes, timeout_s: float) -> bytes:
+        """Run an operator RPC on one of many servers. It fails at once if that one is silent. Raises NodeError."""
+        if self.is_silent(node, address, timeout_s):
+            raise Unreachable("it has stopped responding")
+        connection = await self.get(node, address)
+        return await connection.call(OPERATOR, request, timeout_s)
+
+    def is_silent(self, node: str, address: str, timeout_s: float) -> bool:
+        """See `SilentServers.is_silent`."""
+        return not self._closed and self._silent.is_silent((node, address), timeout_s)
+
+    async def _probe(self, node: str, address: str) -> None:
+        await call_server(await self.get(node, address), GetFeatureLevel(), PROBE_TIMEOUT_S)
 
     def cached(self, node: str, address: str) -> ClientConnection | None:
         """Return the connection to `node` at ``host:port`` if there is one."""
@@ -150,6 +168,7 @@ class PeerConnections:
     async def close(self) -> None:
         """Close all connections."""
         self._closed = True
+        await self._silent.close()
         tasks = list(self._dialling.values())
         for task in tasks:
             task.cancel()

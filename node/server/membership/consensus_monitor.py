@@ -178,7 +178,7 @@ class ConsensusMonitor:
 
     async def _ask(self, server: Member, rpc: OperatorRpc[A], default: A) -> A:
         connection = self._peers.cached(server.id, server.address)
-        if connection is None:
+        if connection is None or self._peers.is_silent(server.id, server.address, QUERY_TIMEOUT_S):
             return default
         try:
             return await call_server(connection, rpc, QUERY_TIMEOUT_S)
