@@ -45,6 +45,8 @@ class RaftConfig:
     apply_batch: int = 128
     apply_bytes: int = 256 * 1024
     """How many entries and bytes are applied before yielding to the loop. A larger entry is applied alone."""
+    apply_s: float = 0.02
+    """No further entry is applied after this long. Entries of the same size can differ in cost a hundredfold."""
     trailing_entries: int = 2048
     """Entries kept after a snapshot is taken, so that a slightly lagging follower needs no snapshot."""
     trailing_bytes: int = 16 * 1024 * 1024
