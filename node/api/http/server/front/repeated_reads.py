@@ -82,10 +82,10 @@ def store(head: Head, body: Body, response: web.Response, acls_enabled: bool) ->
         )
 
 
-_SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
+_SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n"
 
 
-def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | None:
+def cached_response(cached: CachedResponse, stale_read: StaleRead, *, closing: bool = False) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if cached.still_authorized is not None and not cached.still_authorized():
@@ -103,4 +103,5 @@ def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | No
     cached.counter.add()
     headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{current_date()}{_SERVER}".encode() + cached.body
+    end = "Connection: close\r\n\r\n" if closing else "\r\n"
+    return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{current_date()}{_SERVER}{end}".encode() + cached.body
