@@ -17,6 +17,8 @@ RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 EC_ALGORITHMS = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 OKP_ALGORITHMS = "EdDSA"
 """The algorithms for each key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
+SPIFFE_USE = "jwt-svid"
+"""The ``use`` of the keys in a SPIFFE bundle that sign JWTs."""
 _SKIP_CLAIM_CHECKS: Any = dict.fromkeys(
     ("verify_exp", "verify_nbf", "verify_iat", "verify_aud", "verify_iss", "verify_sub", "verify_jti"), False
 )
@@ -74,9 +76,11 @@ def read_key_set(text: str) -> list[SigningKey]:
 def _signing_key(member: Any) -> SigningKey | None:
     import jwt  # imported lazily: it uses 2 MiB
 
-    if not isinstance(member, dict) or member.get("use") not in (None, "sig"):
+    if not isinstance(member, dict) or member.get("use") not in (None, "sig", SPIFFE_USE):
         return None
     public_fields = {name: value for name, value in member.items() if name not in JWK_PRIVATE_MEMBERS}
+    if "use" in public_fields:
+        public_fields["use"] = "sig"  # the only one that every proxy knows
     try:
         jwk = jwt.PyJWK(public_fields)
     except (jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError):

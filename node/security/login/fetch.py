@@ -42,7 +42,8 @@ REFETCH_BURST = 5
 """Rate limit for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`. Anyone can trigger a
 refetch by sending a token that no known key has signed."""
 _REDIRECTS = (301, 302, 303, 307, 308)
-_HEADERS = {"Accept": "application/json"}
+_HEADERS = {"Accept": "application/json, */*;q=0.9"}
+"""A key set has a type of its own (RFC 7517), and Kubernetes' API server offers no other."""
 
 
 class BadStatus(Refused):

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from tests.support.trust.key_pairs import rsa_key
 
 CLIENT, SECRET = "lictor", "the client's secret"
+KEY_SET_TYPE = "application/jwk-set+json"
 
 
 class Signer:
@@ -86,8 +87,12 @@ class Provider:
         )
 
     async def keys(self, request: web.Request) -> web.Response:
+        """Like Kubernetes' API server, it offers the key set only under its own media type."""
         self.asked.append("keys")
-        return web.json_response({"keys": [self.signer.jwk()]})
+        accepted = {item.partition(";")[0].strip() for item in request.headers.get("Accept", "*/*").split(",")}
+        if accepted.isdisjoint((KEY_SET_TYPE, "application/*", "*/*")):
+            return web.json_response({"reason": "NotAcceptable"}, status=406)
+        return web.json_response({"keys": [self.signer.jwk()]}, content_type=KEY_SET_TYPE)
 
     async def token(self, request: web.Request) -> web.Response:
         form = await request.post()

@@ -76,6 +76,13 @@ def test_a_key_signs_only_with_its_declared_algorithm() -> None:
         read_key_set(json.dumps({"keys": [SIGNER.jwk() | {"use": "enc"}]}))
 
 
+def test_a_spiffe_bundle_yields_only_its_keys_for_tokens() -> None:
+    bundle = {"keys": [SIGNER.jwk() | {"use": "x509-svid"}, SIGNER.jwk() | {"use": "jwt-svid"}]}
+    (key,) = read_key_set(json.dumps(bundle))
+    assert key.jwk["use"] == "sig"
+    assert verified_claims(SIGNER.token(sub="web").encode(), [key])["sub"] == "web"
+
+
 def test_a_client_learns_where_to_send_its_token() -> None:
     locations = (JwtLocation(query_param=NamedLocation("t")), JwtLocation(cookie=NamedLocation("t")))
     assert [TokenLocation(item).describe() for item in locations] == ["the query parameter t", "the cookie t"]
