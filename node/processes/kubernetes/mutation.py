@@ -27,6 +27,14 @@ HOOK_TIMEOUT_S = 24 * 3600
 """The kubelet limits a hook only by the pod's grace period."""
 _UPSTREAM = re.compile(r"([\w-]+)(?:\.svc(?:\.([\w-]+)\.(dc|peer))?)?:([0-9]{1,5})(?::([\w-]+))?", re.ASCII)
 _RESTRICTED = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True}
+_ACTION_FIELDS = {
+    "httpGet": {"host", "port", "path", "scheme", "httpHeaders"},
+    "tcpSocket": {"host", "port"},
+    "grpc": {"port", "service"},
+}
+"""The probes and hooks that the sidecar runs, and their fields. A newer field may ask for TLS or HTTP/2."""
+_PLAIN_VALUES = (None, "", "HTTP1", "Plaintext")
+"""With these, a newer field asks for what the sidecar does anyway."""
 
 
 @dataclass(frozen=True)
@@ -277,12 +285,17 @@ def _redirect_probes(containers: Sequence[Json], secret: str) -> Iterator[tuple[
 def _redirect(
     container: Json, name: str, handler: Json, prefix: str, timeout_s: int
 ) -> Iterator[tuple[str, AppProbe]]:
-    kind = next((kind for kind in ("httpGet", "tcpSocket", "grpc") if kind in handler), "")
+    kind = next((kind for kind in _ACTION_FIELDS if kind in handler), "")
     if not kind or handler[kind].get("host"):  # one with a host is not sent to the pod
         return
     if handler[kind]["port"] == pods.PROBE_PORT:  # an earlier call has redirected it
         return
     action = handler.pop(kind)
+    if unknown := [key for key in action if key not in _ACTION_FIELDS[kind] and action[key] not in _PLAIN_VALUES]:
+        raise Invalid(
+            f"the sidecar cannot run the {name} of {container['name']} with {kind}.{unknown[0]}: "
+            "remove that field, or use exec"
+        )
     path = f"{prefix}/{container['name']}/{name}"
     try:
         _, port = _named_port(str(action["port"]), container.get("ports", ()))

@@ -190,6 +190,8 @@ def test_a_hook_runs_through_the_sidecar_at_a_path_that_cannot_be_guessed() -> N
         (pod(spec={"initContainers": [{"name": "a", "securityContext": {"runAsUser": 5995}}]}), "sidecar's user"),
         (pod(ports=[{"containerPort": 20000}]), "port 20000"),
         (pod(readinessProbe={"tcpSocket": {"port": "missing"}}), "readinessProbe of app"),
+        (pod(livenessProbe={"grpc": {"port": 80, "mode": "TLS"}}), "livenessProbe of app with grpc.mode"),
+        (pod(lifecycle={"preStop": {"httpGet": {"port": 80, "protocol": "HTTP2"}}}), "httpGet.protocol"),
         (pod({"connect-inject": "yes"}), "true or false"),
         (pod({"transparent-proxy": "false"}), "transparent proxy"),
         (pod({"connect-service": "a,b"}), "one name"),
