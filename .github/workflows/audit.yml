@@ -23,5 +23,17 @@ jobs:
           python-version: "3.13" # as in the packages
       - run: python packaging/install_locked.py pip-audit
       - run: pip-audit --strict --no-deps --disable-pip --requirement requirements.lock
-      - run: packaging/check-release
-        if: ${{ !cancelled() }}
+
+  # A job for each lock, so that one known failure hides no other.
+  end-of-life:
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [x86_64, aarch64]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: packaging/check-release ${{ matrix.machine }}
