@@ -6,8 +6,10 @@ so that such text cannot control the terminal or forge a line.
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
+import re
 import stat
 import sys
 from collections.abc import Callable, Iterable, Sequence
@@ -97,7 +99,31 @@ def _styled_as(value: object, text: str) -> str:
 
 def print_json(value: Any) -> None:
     """Print a value as indented JSON; control characters that JSON allows are escaped as well."""
-    print(unicode_escaped(json.dumps(value, indent=2, ensure_ascii=False)))
+    print(json_for_stdout(json.dumps(value, indent=2, ensure_ascii=False)))
+
+
+def json_for_stdout(text: str) -> str:
+    """Return JSON that is safe to print. Unless stdout is in UTF-8, as JSON must be, it has only ASCII."""
+    text = unicode_escaped(text)
+    if text.isascii() or _is_stdout_utf8():
+        return text
+    return re.sub("[^\0-\x7f]+", lambda match: json.dumps(match[0])[1:-1], text)
+
+
+def print_document(text: str, *, is_json: bool) -> None:
+    """Print the text of a JSON, HCL or YAML file. A file or a pipe gets UTF-8 in every locale."""
+    if is_json:
+        echo(json_for_stdout(text), end="")
+    elif _is_stdout_utf8() or sys.stdout.isatty():
+        echo(text, end="")
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(escape_controls(text).encode())
+        sys.stdout.buffer.flush()
+
+
+def _is_stdout_utf8() -> bool:
+    return codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
 
 
 def print_value(value: bytes, prefix: str = "") -> None:

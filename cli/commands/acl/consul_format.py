@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from cli.terminal.output import one_line
+from cli.terminal.output import json_for_stdout, one_line
 
 if TYPE_CHECKING:
     from node.api.client.results import AuthMethodRow, PolicyRow, ServiceIdentityRow, TokenRow
@@ -70,7 +70,8 @@ def format_object(row: Mapping[str, Any]) -> str | None:
     if layout is _POLICY:
         lines += ["Rules:", cast("PolicyRow", row).get("Rules", "")]
     elif layout is _METHOD:
-        lines += ["Config:", json.dumps(cast("AuthMethodRow", row).get("Config"), indent=2, ensure_ascii=False)]
+        config = json.dumps(cast("AuthMethodRow", row).get("Config"), indent=2, ensure_ascii=False)
+        lines += ["Config:", json_for_stdout(config)]
     else:
         lines.append("")
     return "\n".join(lines)

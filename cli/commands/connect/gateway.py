@@ -24,7 +24,7 @@ from cli.commands.connect.serving import SERVING_FLAGS, apply_log_format, servin
 from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
-from cli.terminal.output import echo, note
+from cli.terminal.output import echo, json_for_stdout, note
 from node.api.client.client import ApiClient
 from node.host.process_state.status import GATEWAY
 from node.processes.sidecar.app_checks import register_check
@@ -289,7 +289,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     if args.boolean("bootstrap"):
         if args.boolean("register"):
             raise UsageError(f"lictor connect envoy: only a registered gateway has a bootstrap{_NO_ENVOY}")
-        print(render_bootstrap(Api.of(args), proxy_id, kind))
+        print(json_for_stdout(render_bootstrap(Api.of(args), proxy_id, kind)))
         return 0
     if args.boolean("expose-servers") and kind == KIND_MESH_GATEWAY:
         note(EXPOSE_SERVERS_NOTE)

@@ -17,9 +17,8 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args
 from cli.terminal.input.files import lower_keys, source_name
 from cli.terminal.input.json_list import NotAList, NoText, list_items, text_blocks
-from cli.terminal.output import echo, one_line
+from cli.terminal.output import echo, json_for_stdout, one_line
 from node.config.input.json_text import BadText
-from proxy.logs.console import unicode_escaped
 from raftstate.model.values.input_warnings import warn
 
 if TYPE_CHECKING:
@@ -53,7 +52,7 @@ def _print_rows(rows: Iterable[KVEntry]) -> None:
     separator = "[\n"
     for row in rows:
         exported = {"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""}
-        text = unicode_escaped(json.dumps(exported, indent=2, ensure_ascii=False))
+        text = json_for_stdout(json.dumps(exported, indent=2, ensure_ascii=False))
         sys.stdout.write(separator + "  " + text.replace("\n", "\n  "))
         separator = ",\n"
     echo("[]" if separator == "[\n" else "\n]")
