@@ -14,7 +14,7 @@ from node.backend.acl.tokens import AgentTokens, create_token_resolver, initial_
 from node.backend.interface import Applied
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
-from node.backend.protocol.wire import OPERATOR, ApplyRequest, TokenVersions, Versions
+from node.backend.protocol.wire import ApplyRequest, TokenVersions, Versions
 from node.backend.rpc.client import ClientConnection, dial
 from node.backend.state_reads.store_reads import StoreReads
 from node.config.settings import ClusterConfig, NodeConfig
@@ -158,11 +158,6 @@ class ServerCore:
         """Read this server's state, as builtins, without waiting."""
         result = self.backend.reads.query(query, params)
         return msgspec.to_builtins(result.value, builtin_types=(bytes,))
-
-    async def run_on_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
-        """Run an operator RPC on another server."""
-        connection = await self.peers.get(name, address)
-        return await connection.call(OPERATOR, request, timeout_s)
 
     # -- construction ----------------------------------------------------------------------------------------------
 

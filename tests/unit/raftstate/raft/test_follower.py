@@ -159,3 +159,18 @@ def test_the_same_leader_is_followed_into_a_newer_term_and_refused_in_an_older_o
     node.core.receive("b", AppendEntries(3, 2, 1, 0, 7))
     node.core.receive("b", AppendEntries(2, 2, 1, 0, 7, entries(2)))
     assert node.sent_to("b") == [AppendReply(3, NO_ROUND, False, 0), AppendReply(3, 7, True, 2)]
+
+
+@pytest.mark.parametrize(("cost_s", "steps"), [(0.001, [4]), (0.015, [3, 4]), (1.0, [2, 3, 4])])
+def test_costly_entries_are_applied_in_slices_of_time(
+    cost_s: float, steps: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def apply(index: int, data: bytes) -> None:
+        node.now += cost_s
+
+    node = follower(1, 1, 1, commit=1)
+    node.out()
+    monkeypatch.setattr(node.core, "_apply", apply)
+    node.core.receive("b", Heartbeat(1, 4, 1))
+    for index in steps:
+        assert (node.core.apply_committed(), node.core.applied) == (index < 4, index)

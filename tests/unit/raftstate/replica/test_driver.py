@@ -417,6 +417,23 @@ def test_applying_continues_in_the_next_iteration_and_its_messages_do_not_wait(
         assert (rig.core.did, rig.pumps) == (["send peer"] * count, count)
 
 
+def test_many_reads_in_one_iteration_do_not_each_apply_a_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+    def apply_one() -> bool:
+        rig.core.applied += 1
+        return rig.core.applied < rig.core.commit
+
+    rig = Rig()
+    monkeypatch.setattr(rig.core, "apply_committed", apply_one)
+    rig.core.commit = 5
+    for _ in range(5):
+        rig.driver.on_message()
+        rig.driver.pump_if_woken()
+    assert rig.core.applied == 1
+    for _ in range(4):
+        rig.loop.turn()
+    assert rig.core.applied == 5
+
+
 def test_each_slow_sync_and_no_fast_one_causes_an_extra_iteration() -> None:
     rig = Rig()
     for index, is_slow in enumerate((False, True, True, False), 1):

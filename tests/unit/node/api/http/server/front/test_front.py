@@ -67,6 +67,7 @@ HEADERS = [
     b"Accept: text/html\r\n", b"Connection: Keep-Alive\r\n", b"X-Consul-Token:  a  \r\n", b"X-Empty:\r\n",
     b"Accept-Encoding: gzip, br\r\n", b"Cache-Control: max-age=3, must-revalidate\r\n", b"X: \xc3\xbc\r\n",
     b"X-Consul-Token: a\r\nX-Consul-Token: b\r\n", b"X: a\r\n b\r\n", b"Content-Length: 0\r\n",
+    b"Connection: close\r\n", b"Connection: close, TE\r\n",
     b"".join(b"X-%d: 1\r\n" % number for number in range(60)),
 ]  # fmt: skip
 
@@ -127,6 +128,20 @@ async def test_plain_requests_are_not_handed_over_to_aiohttp(tmp_path: Path, pat
                 client.send(request)
                 assert (await client.answer()).status == 200
             assert own(node) == before >= 1
+
+
+@pytest.mark.parametrize("path", ["/v1/health/service/web?stale", "/v1/kv/a/b?index=99999&wait=1ms", "/v1/no/such"])
+async def test_connection_close_stays_on_the_fast_path_and_ends_the_connection(tmp_path: Path, path: str) -> None:
+    request = get(path, b"Connection: Close\r\n")
+    async with both(tmp_path) as (node, fast, slow):
+        (plain,) = await ask(slow, request)
+        with patch.object(node.runner.listener, "create_aiohttp_protocol", None):
+            for _ in range(3):  # the later responses may be cached
+                async with await RawClient.open(fast) as client:
+                    client.send(request + get("/v1/kv/a/b", method=b"DELETE"))
+                    assert (await client.answer()).stable() == plain.stable()
+                    assert await client.ended() == b""
+        assert (await ask(fast, get("/v1/kv/a/b")))[0].status == 200, "a request after the last one was served"
 
 
 async def test_a_repeated_read_is_answered_without_its_handler_until_its_rows_change(tmp_path: Path) -> None:
