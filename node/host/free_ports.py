@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from node.host.inherited_listeners import bound_socket
+from node.host.sockets import bound_socket
 
 
 def socket_types(*, udp: bool) -> tuple[socket.SocketKind, ...]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from node.agent.host import Host
 from node.api.dns.server import DnsServer
+from node.config.endpoints import dns_endpoints
 
 if TYPE_CHECKING:
     from node.multicluster.consul_fallback.client import ConsulFallback
@@ -15,12 +16,10 @@ if TYPE_CHECKING:
 def install(host: Host, fallback: ConsulFallback | None) -> list[DnsServer]:
     """Add a server for each address, and return them. There is none if the port is 0."""
     config = host.config
-    node = host.node
-    if not node.dns_port:
-        return []
     servers = []
-    for address in (node.dns_address, *node.dns_more_addresses):
+    for endpoint in dns_endpoints(host.node):
         server = DnsServer(host.backend, host.agent, domain=config.dns_domain, settings=config.dns, fallback=fallback)
-        host.lifecycle.add_part(start=partial(server.start, address, node.dns_port), stop=server.stop)
+        start = partial(server.start, endpoint.host, endpoint.port, with_ipv4=endpoint.with_ipv4)
+        host.lifecycle.add_part(start=start, stop=server.stop)
         servers.append(server)
     return servers

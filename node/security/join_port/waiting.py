@@ -11,7 +11,7 @@ from aiohttp import web
 from node.config.settings import NodeConfig, is_loopback
 from node.config.trusted_network import ADVICE
 from node.host.http_site import HttpSite
-from node.host.inherited_listeners import LISTENERS
+from node.host.listeners import LISTENERS, Endpoint
 from node.security.join_port.discovery import DiscoveredCluster
 from node.security.join_port.port import JoinPort
 from node.version import CONSUL_VERSION
@@ -36,7 +36,7 @@ class WaitingApi:
         self._node = node
         self._port = port
         self._addresses: list[str] = []
-        self._sockets: dict[str, socket.socket] = {}
+        self._sockets: dict[socket.socket, Endpoint] = {}
         app = web.Application()
         app.router.add_put("/v1/agent/join/{address:.*}", self._join)
         app.router.add_get("/v1/agent/members", self._members)
@@ -51,9 +51,10 @@ class WaitingApi:
             return
         configured = (self._node.http_address, *self._node.http_more_addresses)
         for address in [item for item in configured if is_loopback(item)] or ["127.0.0.1"]:
-            sock = LISTENERS.tcp("http", address, self._node.http_port)
-            self._sockets[address] = sock
-            await HttpSite(self._runner, [sock]).start()
+            endpoint = Endpoint("http", address, self._node.http_port)
+            sockets = LISTENERS.open(endpoint)
+            self._sockets |= dict.fromkeys(sockets, endpoint)
+            await HttpSite(self._runner, sockets).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 
     async def cluster(self) -> DiscoveredCluster:
@@ -65,8 +66,8 @@ class WaitingApi:
     async def _hand_over(self) -> None:
         """Stop accepting connections. They wait in the sockets' queues for the agent's real API."""
         while self._sockets:
-            address, sock = self._sockets.popitem()
-            LISTENERS.keep("http", address, self._node.http_port, sock)
+            sock, endpoint = self._sockets.popitem()
+            LISTENERS.keep(endpoint, sock)
         for site in self._runner.sites:
             await site.stop()
 

@@ -15,9 +15,9 @@ import uvloop
 from aiohttp import web
 
 from node.host import accepting
-from node.host.accepting import BURST, PLAIN, TLS, UNRATIONED, Acceptor, Pace
+from node.host.accepting import BURST, PLAIN, TLS, UNRATIONED, Acceptor, Pace, listening_sockets
 from node.host.http_site import HttpSite
-from node.host.inherited_listeners import listening_sockets
+from node.host.listeners import Endpoint
 from tests.support.promises import eventually
 
 
@@ -46,7 +46,7 @@ async def batches(pace: Pace, count: int) -> list[int]:
 @pytest.mark.parametrize(
     ("pace", "count", "expected"),
     [
-        (PLAIN._replace(per_s=1e-6), BURST + 3, [64, 64, 1, 1, 1]),
+        (PLAIN._replace(per_s=1e-6), BURST + 34, [64, 64, 22, 8, 4]),
         (UNRATIONED, BURST + 3, [64, 64, 3]),
         (TLS, 10, [4, 4, 2]),
     ],
@@ -57,7 +57,7 @@ def test_an_iteration_accepts_a_bounded_number(pace: Pace, count: int, expected:
 
 def test_the_ration_does_not_refill_during_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accepting, "time", Mock(monotonic=itertools.count(1, 0.001).__next__))
-    assert uvloop.run(batches(PLAIN, 2 * BURST))[-50:] == [1] * 50
+    assert uvloop.run(batches(PLAIN, 2 * BURST))[-8:-1] == [8] * 7
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -65,7 +65,7 @@ def test_a_burst_of_http_clients_needs_few_iterations(host: str) -> None:
     async def run() -> None:
         runner = web.AppRunner(web.Application())
         await runner.setup()
-        sockets = await listening_sockets("test", host, 0)
+        sockets = await listening_sockets(Endpoint("test", host, 0))
         await HttpSite(runner, sockets).start()
         with ExitStack() as stack:
             connect(stack, sockets[0], 64)
