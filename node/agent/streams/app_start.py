@@ -58,17 +58,18 @@ class AppStart:
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
         """Wait until the app listens, or until the cluster turns the wait off."""
-        async with self._views.acquired("config.new_defaults") as defaults:
-            waits = (
-                asyncio.create_task(self._poll(sidecar)),
-                asyncio.create_task(defaults.until(lambda: not _may_apply(defaults), None)),
-            )
-            try:
-                ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-                ended.pop().result()
-            finally:
-                for wait in waits:
-                    wait.cancel()
+        defaults = self._views.acquire("config.new_defaults")  # without a leader, it stays unknown
+        waits = (
+            asyncio.create_task(self._poll(sidecar)),
+            asyncio.create_task(defaults.until(lambda: not _may_apply(defaults), None)),
+        )
+        try:
+            ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            ended.pop().result()
+        finally:
+            for wait in waits:
+                wait.cancel()
+            self._views.release(defaults)
         await self._end_wait(sidecar.id)
 
     async def _poll(self, sidecar: ConnectedSidecar) -> None:
