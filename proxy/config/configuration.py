@@ -34,6 +34,7 @@ SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocation
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
 EXTERNAL_SERVICES, JWT, TRANSPARENT = "external-services", "jwt", "transparent"
 MESH_GATEWAY = "mesh-gateway"
+CUT_OFF = "cut-off"
 GRACE_PERIOD_S = 0.5
 """Grace period for calls in flight once the drain time is over. All of them end within a second."""
 
@@ -82,6 +83,8 @@ class Configuration:
         """The ``request-tests`` entries, which configure fault injection and mirroring."""
         self.upstreams: tuple[SidecarUpstream, ...] = ()
         self.upstreams_known = False
+        self.cut_off: tuple[str, ...] = ()
+        """The nodes that a simulated partition cuts off."""
         self.listeners = ListenerSpecs()
         """The listeners that ``upstreams`` describes."""
         self.loopback_ports: frozenset[int] = frozenset()
@@ -159,6 +162,8 @@ class Configuration:
             self.upstreams_known = True
             self.listeners = listener_specs(self.upstreams)
             changed.add(UPSTREAMS)
+        if self._store_sections(update, "cut_off"):
+            changed.add(CUT_OFF)
         if self._store_sections(update, "hosts", "external"):
             changed.add(EXTERNAL_SERVICES)
         if update.transparent is not None and update.transparent != self.destinations.config:

@@ -13,8 +13,9 @@ from proxy.config.configuration import Configuration
 from proxy.net.namespace import NamespaceLink
 from proxy.net.reachable import start_polls
 from proxy.net.tasks import Tasks
-from raftstate.model.proxy.sidecar import ProbeReport, ProbeRequest, ProbeResult
-from raftstate.model.values.address import LOOPBACK
+from raftstate.model.proxy.host_partition import is_cut_off
+from raftstate.model.proxy.sidecar import Endpoint, ProbeReport, ProbeRequest, ProbeResult
+from raftstate.model.values.address import LOOPBACK, host_port
 
 
 class Prober:
@@ -58,8 +59,15 @@ class Prober:
             results = await probe_instances(
                 config.leaf, config.roots, request.callees, config.revoked, config.linked_trust, paths
             )
+            results = tuple(map(self._unless_cut_off, request.callees, results))
         self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()
+
+    def _unless_cut_off(self, callee: Endpoint, result: ProbeResult) -> ProbeResult:
+        """A probe has its own connection, which a simulated partition does not stop."""
+        if not is_cut_off(callee, self._config.cut_off):
+            return result
+        return ProbeResult("timeout", "no response (simulated partition)", host_port(callee.address, callee.port))
 
     async def _wait_for_app(self, wait_s: float) -> bool:
         """Whether the app listens within this time."""

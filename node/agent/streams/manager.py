@@ -17,6 +17,7 @@ from node.agent.streams.app_start import AppStart
 from node.agent.streams.connected import ConnectedSidecar, StreamOwner, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
+from node.agent.streams.host_partition import ProxyPartition
 from node.agent.streams.limit_shares import LimitShares
 from node.agent.streams.open_calls import CallCounter
 from node.agent.streams.probes import SidecarProbes
@@ -87,6 +88,7 @@ class SidecarStreams:
         self.limit_shares = LimitShares(self._connected)
         self.logs = ProxyLogs()
         self.call_counter = CallCounter()
+        self.partition = ProxyPartition(local, self._connected, self._all_feeds)
 
     def __len__(self) -> int:
         return len(self._connected)
@@ -163,6 +165,7 @@ class SidecarStreams:
         self._connected[sidecar_id] = sidecar
         sidecar.note = note
         sidecar.shared = shared
+        self.partition.apply_to(sidecar.feed)
         if previous is not None:
             previous.feed.close()
         tasks: list[asyncio.Task[None]] = []
@@ -216,6 +219,7 @@ class SidecarStreams:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(registered.definition, capabilities, authorizer, registered.origin.namespaced)
         feed.is_replaced = True
+        self.partition.apply_to(feed)
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:

@@ -1449,6 +1449,15 @@ class PairTraffic(TypedDict):
     TCPBytesPerSecond: NotRequired[int]
 
 
+class PartitionedProxy(TypedDict):
+    """`raftstate.model.proxy.host_partition.PartitionedProxy`."""
+
+    Instance: str
+    Pid: int
+    Problem: str
+    IsCurrent: bool
+
+
 class PeeringRow(TypedDict):
     """`node.api.http.responses.peering.PeeringRow`."""
 

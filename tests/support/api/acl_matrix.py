@@ -135,6 +135,8 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("GET /v1/operator/new-defaults", "", None, OP_R),
     ("GET /v1/operator/usage", "", None, OP_R),
     ("PUT /v1/operator/debug/partition", "", {"Peers": []}, OP_W),
+    ("PUT /v1/operator/debug/host-partition", "", {"Peers": []}, OP_W),
+    ("GET /v1/operator/debug/host-partition", "", None, OP_R),
     ("PUT /v1/operator/debug/slow", "", {}, OP_W),
     ("PUT /v1/operator/debug/stall", "", {"Seconds": 0.01}, OP_W),
     ("GET /v1/kv/{key}", "/v1/kv/k/1", None, 'key "k/1" { policy = "read" }'),

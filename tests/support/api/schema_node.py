@@ -20,6 +20,7 @@ LEFT_OUT = {
     "/v1/agent/connect/proxy/{id}/stream",  # streams without end
     "/v1/operator/raft/peer",  # takes the only server out
     "/v1/operator/debug/partition",
+    "/v1/operator/debug/host-partition",
     "/v1/operator/debug/slow",
     "/v1/operator/debug/stall",
     "/v1/agent/force-leave/{node}",

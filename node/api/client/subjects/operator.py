@@ -8,10 +8,19 @@ from typing import TYPE_CHECKING, cast
 from node.api.client.subject import Params, Read, Subject
 
 if TYPE_CHECKING:
-    from node.api.client.results import FinalizeResult, Listing, Load, StoredSetting, Usage, Verification
+    from node.api.client.results import (
+        FinalizeResult,
+        Listing,
+        Load,
+        PartitionedProxy,
+        StoredSetting,
+        Usage,
+        Verification,
+    )
 
 
 _AUDIT_LOG = "/v1/operator/audit-log"
+_HOST_PARTITION = "/v1/operator/debug/host-partition"
 
 
 class Operator(Subject):
@@ -49,6 +58,14 @@ class Operator(Subject):
     def partition(self, peers: Sequence[str], *, one_way: bool) -> None:
         """Cut the agent off from some nodes, to test a local cluster."""
         self._sender.put("/v1/operator/debug/partition", {"Peers": list(peers), "OneWay": one_way})
+
+    def partition_host(self, peers: Sequence[str]) -> None:
+        """Cut the agent's proxies off from some nodes, to test a local cluster."""
+        self._sender.put(_HOST_PARTITION, {"Peers": list(peers)})
+
+    def partitioned_proxies(self) -> Read[list[PartitionedProxy]]:
+        """The agent's proxies, and whether they enforce `partition_host`."""
+        return self._read(_HOST_PARTITION)
 
     def slow_down(self, disk_s: float, links: Mapping[str, Mapping[str, float]]) -> None:
         """Slow down a server's disk, and its links from other servers, to test a local cluster."""
