@@ -48,7 +48,7 @@ class NoLeader(NodeError):
         self.lost_quorum = lost_quorum
         """``lost_quorum`` means that too many servers are down to elect a leader."""
         self.reason = reasons.LOST_QUORUM if lost_quorum else reasons.NO_LEADER
-        super().__init__(message or "No cluster leader: retry once an election has ended")
+        super().__init__(message or "No cluster leader: none was reached in time")
 
 
 class UnknownOutcome(NodeError):

@@ -9,7 +9,7 @@ import msgspec
 from cli.api.client import API_FLAGS, Api
 from cli.commands.audit_log import JSON_FLAG, moment
 from cli.commands.history.output import calling, local_time, print_change
-from cli.errors import NoLeader, UsageError
+from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import Styled, echo, note, one_line
 from cli.terminal.rows import print_if_json
@@ -48,13 +48,8 @@ def history(args: Args) -> None:
     params += [(name, args.text(name)) for name in ("prefix", "service", "since", "until") if args.given(name)]
     if args.given("limit"):
         params.append(("limit", str(args.number("limit"))))
-    try:
-        with calling("Searching the history"):
-            listing = Api.of(args).history.entries(params).fetch(takes_s=SEARCH_S)
-    except NoLeader:
-        if not args.boolean("stale"):
-            note("Note: with -stale, any server that this agent reaches shows its own copy of the history")
-        raise
+    with calling("Searching the history"):
+        listing = Api.of(args).history.entries(params).fetch(takes_s=SEARCH_S)
     if print_if_json(args, listing):
         return
     for entry in reversed(listing["Entries"]):

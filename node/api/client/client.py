@@ -542,10 +542,8 @@ def _status_phrase(status: int) -> str:
 def _error(status: int, reason: str, text: str) -> ApiError:
     if reason == reasons.RETRY_UNSAFE:
         return OutcomeUnknown(text)
-    if reason == reasons.LOST_QUORUM:
-        return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
-    if reason == reasons.NO_LEADER:
-        return NoLeader(f"{text}: the election did not finish in time. See: lictor members; lictor cluster status")
+    if reason in reasons.LEADERLESS:
+        return NoLeader(f"{text}. To see what to do: lictor status")
     if reason == reasons.UNKNOWN_OUTCOME:
         # The rest of the text is advice for programs that manage request ids.
         summary, _, _ = text.partition(": read the state back")

@@ -53,6 +53,7 @@ class Case(StrEnum):
     START_FAILED = "start-failed"
     NO_TOKEN = "no-token"  # noqa: S105 - a reason code
     SILENT = "silent"
+    LOCAL_SILENT = "local-silent"
     NEEDS_UPGRADE = "needs-upgrade"
     OTHER_PORT = "other-port"
 

@@ -9,6 +9,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from node.observability.diagnosis.catalog import UPSTREAM
+from node.observability.diagnosis.catalog.instances import INSTANCE_AGENT_DOWN
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import (
     NOTE,
@@ -196,9 +197,8 @@ class Diagnosis:
         text = finding.text
         remedy = self.remedy(finding)
         callers = tuple(sorted({source for source, _ in finding.failing if source}))
-        lost = {item.subject.service for item in symptoms if item.severity < WARNING and not item.subject.source}
-        if not (subject.service or subject.object) and (lost := lost - {""}):
-            text += f". Unreachable as a result: {with_display_names(join_names(sorted(lost)))}"
+        if not (subject.service or subject.object):
+            text += _lost_services(symptoms)
         is_named = any(f"{{{name}}}" in finding.code.text for name in ("source", "callers", "calls"))
         others = [name for name in callers if not (is_named and name in finding.sources)]
         if finding.severity < WARNING:
@@ -244,6 +244,17 @@ class Diagnosis:
         keys = (key for name in callers for key in evidence.routing.path(name, evidence.upstreams_of(name), service))
         own = [item for item in evidence.streaks if item.source in callers and item.destination == service]
         return evidence.routing.annotate(evidence.routing.by_recency(keys), service, reason, own)
+
+
+def _lost_services(symptoms: Sequence[Finding]) -> str:
+    """Name the services that a problem of a node has stopped. Sidecars outlive their agent, and still get calls."""
+    severe = [
+        item for item in symptoms if item.severity < WARNING and item.subject.service and not item.subject.source
+    ]
+    unknown = {item.subject.service for item in severe if item.code is INSTANCE_AGENT_DOWN}
+    lost = {item.subject.service for item in severe} - unknown
+    sentences = (("Unreachable as a result", lost), ("Reachable only if their sidecars still run", unknown))
+    return "".join(f". {text}: {with_display_names(join_names(sorted(group)))}" for text, group in sentences if group)
 
 
 def _is_about_source(finding: Finding) -> bool:

@@ -62,6 +62,26 @@ async def test_a_starting_instance_makes_calls_but_gets_none(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+async def test_an_upstream_whose_apps_have_never_listened_is_a_warning(tmp_path: Path) -> None:
+    async with small_mesh(tmp_path) as mesh:
+        await mesh.write({"Kind": "mesh", "NewDefaults": {"wait-for-app": True}})
+        with socket.socket() as app:
+            app.bind(("127.0.0.1", 0))
+            port = app.getsockname()[1]
+            await mesh.run("intentions", "create", "db", "db")
+            await mesh.register("db", port, ID="db-1")
+            plan = SidecarPlan("db", "db-1", port, upstreams=parse_upstreams("db"), drain_s=0)
+            runner = Runner(with_reserved_ports(plan), Api(mesh.node.url))
+            mesh.proxies["late"] = runner, asyncio.ensure_future(runner.run())
+            try:
+                await mesh.problem("no application of db has listened yet: db-1 on n1")
+                app.listen()
+                await mesh.healthy()
+            finally:
+                await mesh.stop("late")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["envoy", "shared", "workers", pytest.param("transparent", marks=pytest.mark.root)])
 def test_a_new_cluster_waits_for_the_app(tmp_path: Path, kind: str) -> None:
     if kind == "envoy":

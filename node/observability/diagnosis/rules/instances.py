@@ -193,9 +193,9 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
 def starting_applications(evidence: Evidence) -> Iterator[Finding]:
     """The instances that callers avoid because their applications have not listened yet.
 
-    If that is true of all instances, callers try them anyway, and the failed calls are reported. The service may
-    also be a mere client.
+    If that is true of all instances, the service may be a mere client. So it counts only as somebody's upstream.
     """
+    upstreams = {item.service for proxy in evidence.traffic.proxies for item in proxy.needs.upstreams}
     for service, sidecars in evidence.endpoints.items():
         outputs = {
             (row.node.node, proxied_id(row)): check.output
@@ -205,10 +205,13 @@ def starting_applications(evidence: Evidence) -> Iterator[Finding]:
         }
         usable = [item for item in evidence.statuses_of(service) if item.is_usable] if outputs else []
         waiting = [item for item in usable if item.key in outputs]
+        findings = [
+            codes.APP_STARTING(output=one_line(outputs[item.key]), **_about(item, service)) for item in waiting
+        ]
         if 0 < len(waiting) < len(usable):
-            yield first_of(
-                [codes.APP_STARTING(output=one_line(outputs[item.key]), **_about(item, service)) for item in waiting]
-            )
+            yield first_of(findings)
+        elif waiting and service in upstreams:
+            yield first_of(findings).within(f"no application of {service} has listened yet")
 
 
 def _impact(finding: Finding, instance: InstanceStatus, down: Sequence[InstanceStatus], *, has_port: bool) -> str:
@@ -220,7 +223,7 @@ def _impact(finding: Finding, instance: InstanceStatus, down: Sequence[InstanceS
     if finding.cause == "sidecar" and not has_port:
         return f"{service} cannot reach its upstreams"
     nodes = sorted({item.node for item in down if item.agent_error and not item.check_error})
-    if nodes and not instance.agent_error:  # sidecars outlive their agents
+    if nodes:  # sidecars outlive their agents
         return f"calls to {service} fail unless its sidecars on {join_names(nodes)} still run"
     return f"nobody can call {service}"
 

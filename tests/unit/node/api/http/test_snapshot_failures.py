@@ -21,7 +21,7 @@ from tests.support.promises import eventually
         (Unreachable("broke"), False, "not-applied", "transfer to datacenter dc1 failed: broke"),
         (Unreachable("broke"), True, "unknown", "in datacenter dc1 is unknown: broke"),
         (UnknownOutcome("no quorum"), True, "unknown", "is unknown: no quorum"),
-        (NoLeader(), True, "not-applied", "an election has ended"),
+        (NoLeader(), True, "not-applied", "none was reached in time"),
     ],
 )
 async def test_outcome(

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
 from node.observability.diagnosis.evidence import Decision, Servers
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem
 from raftstate.model.proxy.observations import ABANDONED
@@ -192,7 +193,7 @@ def test_an_unresponsive_agent_is_one_problem_for_all_its_services() -> None:
     silent = Check("n1", SERF_HEALTH, status=CRITICAL, output="no heartbeat")
     (one,) = found([unavailable("web", "cart", 2.0)], rows, checks=[silent])
     assert (one.cause, one.node, one.level, one.callers) == ("agent", "n1", STOPPED, ("web",))
-    assert "Unreachable as a result: cart and db. Calls from web are failing" in one.text
+    assert "Reachable only if their sidecars still run: cart and db. Calls from web are failing" in one.text
 
 
 def test_loss_of_quorum_comes_first_and_its_servers_are_not_reported_separately() -> None:
@@ -376,3 +377,19 @@ def test_the_app_is_not_blamed_for_an_injected_black_hole() -> None:
     for callers, advice in (([], "lictor cluster heal"), (["web"], "lictor cluster heal"), (["cron"], "may be hung")):
         entries = {("request-tests", "api"): {"Connections": [{"Action": "blackhole", "Callers": callers}]}}
         assert advice in found(traffic=traffic, entries=entries)[0].remedy
+
+
+@pytest.mark.parametrize(
+    ("is_local", "is_port_closed", "remedy"),
+    [
+        (True, True, "start them: lictor cluster up"),
+        (True, False, "they are paused or partitioned"),
+        (False, True, "on each of them: systemctl start lictor-agent"),
+        (False, False, "check that their hosts are up"),
+    ],
+)
+def test_a_lost_quorum_has_the_one_remedy_that_fits(is_local: bool, is_port_closed: bool, remedy: str) -> None:
+    down = ProbedServer("s2", "10.0.0.2:8300", ServerState.UNREACHABLE, is_port_closed=is_port_closed)
+    (one,) = found(servers=Servers(frozenset(["s2"]), "no leader"), probed_servers=[down], is_local=is_local)
+    assert one.remedy.startswith(remedy)
+    assert "; if" not in one.remedy
