@@ -57,7 +57,7 @@ async def test_every_page_and_write_uses_the_selected_datacenter(fed: Federation
         await expect(page.locator(".state.bad")).to_have_count(0)
         await expect(page.get_by_text("Datacenter dc2.")).to_be_visible()
         assert "dc=dc2" in page.url
-    await expect(page.get_by_role("group", name="Timeline")).to_contain_text("ca/root")
+    await expect(page.get_by_role("group", name="Timeline")).to_contain_text("The CA has a new root")
     assert failures == []
     assert [item for item in requests if "/v1/" in item and "dc=dc2" not in item] == []
 

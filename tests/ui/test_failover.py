@@ -26,7 +26,7 @@ async def test_a_failover_and_an_outage_are_shown_after_a_reload(browser: Browse
             await page.goto("/ui/cluster")
             timeline = page.get_by_role("group", name="Timeline")
             await expect(timeline).to_contain_text(f"{second} leads in term")
-            await timeline.get_by_text("event/deploy").click()
+            await timeline.get_by_text("The event deploy was fired").click()
             await expect(timeline).to_contain_text("version 7")
             await expect(page.get_by_role("list", name=first)).to_have_text(re.compile("Leader.*Down$"))
             await expect(page.get_by_role("list", name=second)).to_have_text(re.compile("Follower.*Leader$"))

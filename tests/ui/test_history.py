@@ -73,7 +73,11 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await datacenter.put("/v1/agent/check/warn/service:api?note=slow")
             await page.goto("/ui/services/api")
             timeline = page.get_by_role("group", name="Timeline").get_by_role("listitem")
-            await expect(timeline).to_contain_text(["slow", "Registered", "intention/web/api"])
+            await expect(timeline).to_contain_text(["slow", "Registered", "The intention web/api was created"])
+            await page.set_viewport_size({"width": 360, "height": 740})
+            sentence = timeline.first.locator(".sentence > span").first
+            await expect(sentence).to_have_text("api on server-1 has a warning from a health check")
+            assert await sentence.evaluate("(one) => one.scrollWidth <= one.parentElement.clientWidth")
 
 
 async def test_bursts_are_folded_and_a_folder_is_restored(browser: Browser, tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import { badge } from "../parts/badge.js";
 import { count, plural } from "../parts/format.js";
 import { actor, author } from "./audit.js";
 import { isElection, sharedName, sizeOf } from "./bursts.js";
-import { changeCells, line, objectCell, values } from "./change.js";
+import { actionBadge, changeCells, line, objectCell, sentenceCell, values } from "./change.js";
 import { offerRestore, offerUndo } from "./undo.js";
 
 const FOLDED_SHOWN = 100;
@@ -18,7 +18,7 @@ const whoAndWhen = ({ Actor, Time }) => [h("span", { class: "who faint", dir: "a
 const idOf = (entry) => entry.ID || entry.Index;
 const origin = (entry) => hint("Write ", h("code", {}, idOf(entry)), " by ", actor(entry.Actor));
 
-/** Return a group's lines. `list` has `onWritten`, and the `folder` whose history this is, if any. */
+/** Return a group's lines. `list` has `onWritten`, `isTimeline`, and the `folder` whose history this is, if any. */
 export const linesOf = ({ entries, isFolded, isCut }, list) => (isFolded ? [foldedLine(entries, isCut, list)] : newestFirst(entries[0]).map((change) => changeLine(entries[0], change, list)));
 
 const newestFirst = (entry) => (isElection(entry) ? entry.Changes.toReversed() : entry.Changes);
@@ -33,7 +33,9 @@ function changeLine(entry, change, list) {
   const { Object: object, Action, CanUndo, ID } = change;
   const hasOthers = entry.HasOthers || sizeOf([entry]) > 1;
   const isVersion = ID && object.startsWith("key/") && Action !== "deleted" && !change.Withheld;
-  return line([changeCells(change), whoAndWhen({ ...entry, Time: change.Time || entry.Time })], () => [
+  const cells = list.isTimeline ? [sentenceCell(change), actionBadge(change)] : changeCells(change);
+  return line([cells, whoAndWhen({ ...entry, Time: change.Time || entry.Time })], () => [
+    list.isTimeline && hint(h("code", { dir: "auto" }, object)),
     object.startsWith("event/") ? loadedPayload(change) : loadedValues(change),
     origin(entry),
     hasOthers && hint("The same write has changed other objects too."),
@@ -86,7 +88,8 @@ function foldedLine(entries, isCut, list) {
   const isBurst = entries.length > 1;
   const isExact = name && !newest.Omitted;
   const remark = isBurst ? `in ${plural(entries.length, "write")}` : `${isExact ? "" : "and others, "}in one write`;
-  const cells = [objectCell(isExact ? name : newest.Changes[0].Object, remark), badge(`${count(size)}${isCut ? "+" : ""} changes`, "plain"), whoAndWhen(newest)];
+  const subject = list.isTimeline ? sentenceCell(newest.Changes[0], `with other changes, in ${plural(entries.length, "write")}`) : objectCell(isExact ? name : newest.Changes[0].Object, remark);
+  const cells = [subject, badge(`${count(size)}${isCut ? "+" : ""} changes`, "plain"), whoAndWhen(newest)];
   return line(cells, () => {
     const shown = entries.flatMap((entry) => entry.Changes.map((change) => [entry, change])).slice(0, FOLDED_SHOWN);
     const justBefore = new Date(Date.parse(oldest.Time) - 1).toISOString();

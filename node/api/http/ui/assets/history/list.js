@@ -18,12 +18,12 @@ const ENTRIES_MAX = 1000;
 
 /**
  * Return the changes that match the `filters` of /v1/history, the newest first. It stops updating with `signal`.
- * `pageLink` returns the URL of the page before an index; without it, the list pages in place. `folder`: see `linesOf`.
+ * `pageLink` returns the URL of the page before an index; without it, the list pages in place. `folder` and `isTimeline`: see `linesOf`.
  */
-export function historyList(filters, signal, { pageLink, folder, limit = ENTRIES_MAX, before: firstBefore = "" } = {}) {
+export function historyList(filters, signal, { pageLink, folder, isTimeline, limit = ENTRIES_MAX, before: firstBefore = "" } = {}) {
   const lines = h("ol", { class: "lines", "aria-label": "Changes" });
   const footer = h("div", { class: "changes" }, hint("Loading…"));
-  const list = { folder, onWritten: refresh };
+  const list = { folder, isTimeline, onWritten: refresh };
   let before = firstBefore;
   let drawn = new Map();
   let shown = "";
@@ -86,7 +86,7 @@ const gap = ({ Since, Until, Reason }) => hint(badge("Gap", "warn"), " Changes "
 
 /** Return a card with the changes that match `filters`, below an optional `chart`. */
 export const timeline = (page, filters, chart) =>
-  h("section", { class: "card" }, h("h2", {}, "Timeline"), chart, h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal, { limit: GROUPS_MAX })));
+  h("section", { class: "card" }, h("h2", {}, "Timeline"), chart, h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal, { isTimeline: true, limit: GROUPS_MAX })));
 
 /** Return a button that shows the history of an object. `id` returns its `KIND/NAME`. */
 export const historyButton = (id) => panelButton((signal, object = id()) => [h("div", { class: "with-action" }, h("code", {}, object), auditButton(() => object)), historyList({ object }, signal, { limit: GROUPS_MAX })]);

@@ -15,6 +15,13 @@ const instanceName = ({ ID, Meta }) => (Meta?.["pod-name"] && Meta["k8s-namespac
 /** A proxy's health check lags behind its disconnection. */
 const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(worst(row.Checks)));
 
+/** Return an instance's checks, and those of its sidecar that fail for another reason. `lictor health` counts them too. */
+function checksOf({ Node, Service, Checks }, proxies) {
+  const own = proxies.filter((one) => one.Node.Node === Node.Node && one.Service.Proxy?.DestinationServiceID === Service.ID);
+  const failing = own.flatMap((one) => one.Checks).filter((check) => check.ServiceID && check.Status !== "passing");
+  return [...Checks, ...failing.filter((check) => check.Type !== "alias" || check.Status !== worst(Checks))];
+}
+
 /**
  * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
  * and the mesh traffic, each null until it has loaded, and whether the token may not read the traffic.
@@ -22,6 +29,7 @@ const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Co
  */
 export function instanceTable(page, service, { empty, gateway = false }) {
   let rows = null;
+  let proxies = [];
   let traffic = null;
   let isDenied = false;
   let opened = null;
@@ -53,7 +61,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
 
   function draw(onChange) {
     if (!rows) return onChange(null, traffic, isDenied);
-    const all = rows.map((row) => ({ ...row, sidecar: isDenied ? null : traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
+    const all = rows.map((row) => ({ ...row, Checks: checksOf(row, proxies), sidecar: isDenied ? null : traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
     instances.update(all);
     const current = opened && all.find((row) => key(row) === opened.key);
     if (current) fill(opened.content, instanceDetails(current, current.sidecar));
@@ -65,6 +73,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
     follow: (onChange) =>
       Promise.all([
         page.follow(path`/v1/health/service/${service}`, (data) => ((rows = data), draw(onChange))),
+        !gateway && page.follow(path`/v1/health/connect/${service}`, (data) => ((proxies = data), draw(onChange))),
         page.follow("/v1/mesh/traffic", (data) => ((traffic = data), draw(onChange)), gateway ? {} : { onRemoteDenied: () => ((traffic = null), (isDenied = true), draw(onChange)) }),
       ]),
   };

@@ -21,8 +21,8 @@ function status(row) {
 }
 
 function statusText(row) {
-  if (row.ChecksCritical) return `${count(row.ChecksCritical)} of ${count(row.InstanceCount)} failing`;
-  if (row.Unreachable) return `${count(row.Unreachable)} of ${count(row.InstanceCount)} without a sidecar`;
+  const failing = row.ChecksCritical + (row.Unreachable ?? 0);
+  if (failing) return `${count(failing)} of ${count(row.InstanceCount)} failing`;
   if (row.Missing) return "Not registered";
   if (row.CallStatus) return ERROR_LABELS[row.CallStatus];
   if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
