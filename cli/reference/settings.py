@@ -101,6 +101,8 @@ def _table_schema(struct: type, declarations: list[Declaration]) -> dict[str, An
             schema["type"] = "number"
         if declared.setting.read is workloads.command:
             schema["type"] = ["array", "string"]
+        if declared.setting.read is workloads.health_check:
+            schema["type"] = ["object", "string"]
         notes = {"description": descriptions(struct).get(declared.field.name), "default": _default(declared)}
         properties[declared.key] = schema | {name: value for name, value in notes.items() if value is not None}
     return _object_of(properties)
@@ -114,7 +116,7 @@ def _type_schema(type_: Any) -> dict[str, Any]:
         return {"type": "array", "items": _type_schema(get_args(type_)[0])}
     if origin is dict:
         return _map_of(_type_schema(get_args(type_)[1]))
-    return {"type": _JSON_TYPES[type_]}
+    return {} if type_ is Any else {"type": _JSON_TYPES[type_]}
 
 
 def _map_of(schema: dict[str, Any]) -> dict[str, Any]:

@@ -18,7 +18,9 @@ from node.host.files import read_json_file
 BLOCK_PORTS = 250
 """How many consecutive ports a cluster with automatic ports has."""
 TOKEN_FILE = "management.token"  # noqa: S105 - a name
-_WORKLOAD_TABLES = ("services", "gateways", "mesh")
+STARTED_NODES_FILE = "nodes.json"
+"""Beside the cluster's record. A node that is deleted from the user's file stays in here until it is removed."""
+WORKLOAD_TABLES = ("services", "gateways", "mesh")
 _NODE_PORTS = {"http_port": 8500, "dns_port": 8600}
 _SERVER_PORTS = {"rpc_port": 8300}
 
@@ -54,16 +56,20 @@ class Placement(msgspec.Struct, omit_defaults=True):
             self.ports[use] = (first, count)
         return self.ports[use][0]
 
+    def with_default_nodes(self, file: Tables) -> Tables:
+        """Return a file's tables, with `default_nodes` if it has no nodes."""
+        cluster = file.get("cluster", {})
+        if file.get("nodes") or not self.default_nodes or not isinstance(cluster, dict):
+            return file
+        return file | {"nodes": self.default_nodes, "cluster": {"fault_injection": True} | cluster}
+
     def apply(self, file: Tables, directory: Path) -> Tables:
         """Return the tables of the cluster in ``directory``, which must be absolute."""
-        tables: Tables = {"cluster": {}, "services": {}} | deepcopy(file)
+        tables: Tables = {"cluster": {}, "services": {}} | deepcopy(self.with_default_nodes(file))
         cluster = tables["cluster"]
         if not isinstance(cluster, dict) or not isinstance(tables["services"], dict):
             return file
         tables["services"] |= deepcopy(self.added_services)
-        if self.default_nodes and not tables.get("nodes"):
-            tables["nodes"] = deepcopy(self.default_nodes)
-            cluster.setdefault("fault_injection", True)
         if self.is_copy:
             self._move_ports(tables)
             _isolate(tables, directory)
@@ -72,7 +78,7 @@ class Placement(msgspec.Struct, omit_defaults=True):
         return tables
 
     def _move_ports(self, tables: Tables) -> None:
-        for name, node in _nodes(tables.get("nodes")):
+        for name, node in nodes_in(tables.get("nodes")):
             defaults = _NODE_PORTS | (_SERVER_PORTS if node["role"] == "server" else {})
             for key, port in (defaults | node).items():
                 if key.endswith("_port"):  # the default gRPC port is two above the HTTP port
@@ -96,7 +102,7 @@ class Placement(msgspec.Struct, omit_defaults=True):
 def _isolate(tables: Tables, directory: Path) -> None:
     """Move everything that the cluster writes into its directory, and allow partitions."""
     cluster = tables["cluster"]
-    nodes = dict(_nodes(tables.get("nodes")))
+    nodes = dict(nodes_in(tables.get("nodes")))
     cluster.pop("data_dir", None)
     cluster.pop("tls_dir", None)
     if cluster.get("acl_token_file"):
@@ -114,23 +120,37 @@ def _subtables(table: object) -> Iterator[tuple[str, Tables]]:
         yield from ((name, item) for name, item in table.items() if isinstance(item, dict))
 
 
-def _nodes(table: object) -> Iterator[tuple[str, Tables]]:
+def nodes_in(table: object) -> Iterator[tuple[str, Tables]]:
     """Yield each node's table. TOML parses a name with dots as nested tables."""
     for name, item in _subtables(table):
         if "role" in item:
             yield name, item
         else:
-            yield from ((f"{name}.{rest}", node) for rest, node in _nodes(item))
+            yield from ((f"{name}.{rest}", node) for rest, node in nodes_in(item))
+
+
+def read_started_nodes(record_file: Path) -> Tables:
+    """Return the tables in `STARTED_NODES_FILE` by node. Raises NodeError."""
+    return read_json_file(record_file.with_name(STARTED_NODES_FILE), dict[str, Any]) or {}
 
 
 class _Record(msgspec.Struct):
     placement: Placement
 
 
-def node_tables(file: Tables, record_file: Path) -> Tables:
-    """Return the tables that nodes read, placed as ``lictor cluster up`` has recorded. Raises NodeError."""
+def node_tables(file: Tables, record_file: Path, name: str) -> Tables:
+    """Return the tables that a node reads, placed as ``lictor cluster up`` has recorded. Raises NodeError."""
     record = read_json_file(record_file, _Record)
-    if record is None:
+    started = read_started_nodes(record_file)
+    if record is None and not started:
         raise NodeError(f"cannot read {record_file}. Start the node with: lictor cluster up -config FILE")
-    tables = record.placement.apply(file, record_file.absolute().parent)
-    return {name: table for name, table in tables.items() if name not in _WORKLOAD_TABLES}
+    placement = record.placement if record else Placement()
+    file = placement.with_default_nodes(file)
+    if name in started and name not in dict(nodes_in(file.get("nodes"))):
+        file = file | {"nodes": started}
+    return without_workloads(placement.apply(file, record_file.absolute().parent))
+
+
+def without_workloads(tables: Tables) -> Tables:
+    """Return the tables that concern the nodes."""
+    return {name: table for name, table in tables.items() if name not in WORKLOAD_TABLES}

@@ -26,7 +26,7 @@ def read_cluster_file(
     """Return a node's configuration by its file, and by the ``placement`` of a local cluster. Raises NodeError."""
     text = config_text(path)
     written = parse_tables(text, path)
-    tables = node_tables(written, placement) if placement else written
+    tables = node_tables(written, placement, name) if placement else written
     read_tables(tables, path, renamed).node(name)
     values = _values(tables, name, renamed)
     as_written = _values({table: written.get(table, {}) for table in tables}, name, renamed)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Collection, Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -51,6 +51,16 @@ def named_ports(table: TableReader, key: str, default: object = None) -> dict[st
     return ports
 
 
+def health_check(table: TableReader, key: str, default: object = None) -> dict[str, Any]:
+    """An HTTP path, or a table with a check definition as in Consul."""
+    value = table.values.get(key)
+    if isinstance(value, str):
+        path = table.get(key, "", str, "a string")
+        return {"HTTP": path} if path else {}
+    definition: dict[str, Any] = table.get(key, {}, dict, 'an HTTP path such as "/health", or a table')
+    return definition
+
+
 Command = Annotated[tuple[str, ...], Setting(read=command)]
 
 
@@ -70,6 +80,8 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Where the command runs. If empty, in the file's directory."""
     ready: Command = ()
     """A command that succeeds once the app serves, for one that accepts connections earlier."""
+    check: Annotated[dict[str, Any], Setting(read=health_check)] = {}
+    """A health check besides the one of the port: an HTTP path, or a check definition as in Consul."""
     ready_timeout_s: Annotated[float, Setting(1, 3600)] = 40.0
     """How long an instance may take to start."""
     stop_signal: Literal["SIGTERM", "SIGINT", "SIGQUIT"] = "SIGTERM"

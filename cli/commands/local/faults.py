@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
+from functools import partial
 
 from cli.api.local_nodes import cluster_dir_flag
-from cli.commands.local.leaders import report_successors, with_current_leader, with_former_leader
+from cli.commands.local.hosts import HOST_FLAG, hosts_of, print_notes, unaffected, with_host_processes
+from cli.commands.local.leaders import Elections, with_current_roles, with_former_roles
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
@@ -20,6 +21,7 @@ from cli.commands.local.selection import (
 from cli.errors import UsageError
 from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
+from cli.local.cluster.hosts import Host, require_enforceable, wait_for_proxies
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth, expand_servers
 from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
@@ -30,30 +32,60 @@ from raftstate.model.proxy.request_tests import BLACKHOLE, RESET
 commands = Commands()
 
 
-def _for_each_process(args: Args, action: Callable[[Supervisor, str], bool | None], past_tense: str) -> None:
+Action = Callable[[Supervisor, str], bool | None]
+_FAULT_FLAGS = (HOST_FLAG, *DIR_AND_TOKEN_FLAGS)
+_NAMES = "A NAME is a node, an instance, a service, leader or follower. With -host, an instance stands for its node."
+
+
+def _for_each_process(args: Args, action: Action, past_tense: str, elections: Elections | None = None) -> None:
     """Call ``action`` for each process named in the arguments, and report it unless that returns False."""
-    for (supervisor, name), label in targets_of(args):
+    targets = sorted(targets_of(args), key=lambda target: bool(elections and elections.is_leader(target[1])))
+    for (supervisor, name), label in targets:
         if label != name and supervisor.config.datacenter in args.positional and supervisor.state(name) == DEAD:
             continue  # skip dead nodes when the argument is a whole datacenter
         if action(supervisor, name) is not False:
+            if elections:
+                elections.record_fault(label)
             echo(f"{past_tense} {label}")
 
 
-@commands.add("cluster kill", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
+def _fail_host(verb: str, supervisor: Supervisor, node: str) -> None:
+    if names := Host(supervisor, node).fail(verb):
+        note(f"With {node}: {', '.join(names)}")
+
+
+def _inject(args: Args, verb: str, action: Action, past_tense: str) -> None:
+    """Kill, stop or pause the named processes, or their hosts."""
+    resolved = with_current_roles(args)
+    elections = Elections(args, resolved)
+    notes = unaffected(resolved, verb)
+    if args.boolean("host"):
+        resolved = resolved if federation_of(args) else resolved.with_positional(*hosts_of(resolved))
+        action = partial(_fail_host, verb)
+    _for_each_process(resolved, action, past_tense, elections)
+    print_notes(notes)
+    if verb != "stop":  # a leader hands over before it stops
+        elections.report()
+
+
+@commands.add("cluster kill", *_FAULT_FLAGS, arguments="NAME…", details=_NAMES, example="leader")
 def kill(args: Args) -> None:
     """Kill nodes, services or gateways (SIGKILL).
 
     On a terminal, killing the leader also waits for its successor.
     """
-    _for_each_process(with_current_leader(args), Supervisor.kill, "Killed")
-    if sys.stdout.isatty():
-        report_successors(args)
+    _inject(args, "kill", Supervisor.kill, "Killed")
 
 
-@commands.add("cluster stop", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="api-1")
+@commands.add("cluster stop", *_FAULT_FLAGS, arguments="NAME…", details=_NAMES, example="api-1")
 def stop(args: Args) -> None:
     """Stop nodes, services or gateways gracefully (SIGTERM)."""
-    _for_each_process(with_current_leader(args), _stop, "Stopped")
+    _inject(args, "stop", _stop, "Stopped")
+
+
+def stop_processes(args: Args) -> None:
+    """Stop exactly the named processes, for a restart."""
+    _for_each_process(args, _stop, "Stopped")
 
 
 def _stop(supervisor: Supervisor, name: str) -> None:
@@ -64,17 +96,20 @@ def _stop(supervisor: Supervisor, name: str) -> None:
         note(f"Warning: {name} did not exit within {STOP_TIMEOUT_S:g} s, and was killed. See its stop_signal")
 
 
-@commands.add("cluster pause", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
+@commands.add("cluster pause", *_FAULT_FLAGS, arguments="NAME…", details=_NAMES, example="leader")
 def pause(args: Args) -> None:
     """Pause nodes, services or gateways (SIGSTOP)."""
-    _for_each_process(with_current_leader(args), Supervisor.pause, "Paused")
+    _inject(args, "pause", Supervisor.pause, "Paused")
 
 
-@commands.add("cluster resume", *DIR_AND_TOKEN_FLAGS, arguments="[NAME…]", example="leader")
+@commands.add("cluster resume", *_FAULT_FLAGS, arguments="[NAME…]", example="leader")
 def resume(args: Args) -> None:
-    """Resume paused nodes, services or gateways (SIGCONT); without a name, all of them."""
+    """Resume paused nodes, services or gateways (SIGCONT); without a name, all of them.
+
+    After pause -host, resuming the node also resumes what runs on it.
+    """
     if args.positional:
-        _for_each_process(with_former_leader(args, PAUSED), _resume, "Resumed")
+        _for_each_process(with_host_processes(with_former_roles(args, PAUSED), PAUSED), _resume, "Resumed")
         return
     federation = federation_of(args)
     supervisors = supervisors_of(args)
@@ -99,28 +134,52 @@ def _processes_in(state: str, supervisor: Supervisor) -> list[str]:
     return [name for name in (*supervisor.names, *workloads) if supervisor.state(name) == state]
 
 
-@commands.add("cluster partition", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
+@commands.add("cluster partition", *_FAULT_FLAGS, arguments="NAME…", details=_NAMES, example="leader")
 def partition(args: Args) -> None:
     """Partition these nodes, service instances or datacenters from all others.
 
+    Without -host, only the agents are cut off, and calls continue. With -host, no call crosses either.
     A partition of nodes replaces the previous one. To keep a node partitioned, name it again.
     """
-    if federation := federation_of(args):
-        targets = federation.find_all(args.positional)
-        previous = [(owner, name) for owner in federation.supervisors.values() for name in owner.partitioned_nodes()]
-        federation.partition(targets)
-        _note_reconnected([full_name(target) for target in previous if target not in targets])
-        echo(f"Partitioned: {', '.join(federation.partitioned_nodes())}")
-        return
+    resolved = with_current_roles(args)
+    elections = Elections(args, resolved)
+    notes = unaffected(resolved, "partition")
+    clusters = supervisors_of(args)
+    concerns_proxies = args.boolean("host") or any(cluster.has_host_partition() for cluster in clusters)
+    if args.boolean("host"):
+        require_enforceable(clusters)
+    labels = _partition_datacenters(resolved) if federation_of(args) else _partition_cluster(resolved)
+    for label in resolved.positional:
+        elections.record_fault(label)
+    if concerns_proxies:
+        wait_for_proxies(clusters)
+    echo(f"Partitioned: {', '.join(labels)}")
+    print_notes(notes)
+    elections.report()
+
+
+def _partition_datacenters(args: Args) -> list[str]:
+    federation = federation_of(args)
+    assert federation is not None
+    targets = federation.find_all(args.positional)
+    previous = [(owner, name) for owner in federation.supervisors.values() for name in owner.partitioned_nodes()]
+    federation.partition(targets, hosts=args.boolean("host"))
+    _note_reconnected([full_name(target) for target in previous if target not in targets])
+    return federation.partitioned_nodes()
+
+
+def _partition_cluster(args: Args) -> list[str]:
     supervisor = supervisor_of(args)
-    names = supervisor.find_all(args.positional)
+    names = list(hosts_of(args)) if args.boolean("host") else supervisor.find_all(args.positional)
     if instances := [name for name in names if name not in supervisor.names]:
         CallFaults(supervisor).inject(*(item for name in instances for item in isolation(name)))
     if nodes := [name for name in names if name in supervisor.names]:
         reconnected = [name for name in supervisor.partitioned_nodes() if name not in nodes]
-        supervisor.partition(nodes)
+        if supervisor.has_host_partition() and not args.boolean("host"):
+            note("Note: this partition replaces one of whole hosts, so calls cross again")
+        supervisor.partition(nodes, hosts=args.boolean("host"))
         _note_reconnected(reconnected)
-    echo(f"Partitioned: {', '.join(names)}")
+    return names
 
 
 def _note_reconnected(names: list[str]) -> None:
@@ -162,7 +221,7 @@ def slow(args: Args) -> None:
 
 @commands.add(
     "cluster heal",
-    Flag("nodes", "undo only the partition of nodes", switch=True),
+    Flag("nodes", "undo only the partition of nodes or hosts", switch=True),
     cluster_dir_flag,
     *TOKEN_FLAGS,
     example="-dir lictor-data",
@@ -172,7 +231,10 @@ def heal(args: Args) -> None:
     federation = federation_of(args)
     supervisors = supervisors_of(args)
     for supervisor in supervisors:
+        had_host_partition = supervisor.has_host_partition()
         supervisor.heal()
+        if had_host_partition:
+            wait_for_proxies([supervisor])
         if args.boolean("nodes"):
             continue
         if slow_servers := supervisor.slow_servers():

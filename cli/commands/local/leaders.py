@@ -1,13 +1,15 @@
-"""The name ``leader`` in the ``lictor cluster`` commands: the server that a fault has hit, and its successor."""
+"""The names ``leader`` and ``follower`` in the ``lictor cluster`` commands, and the successor of a leader."""
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Iterator
 
 from cli.commands.local.selection import dir_argument_of, federation_of, layout_of, supervisor_of
 from cli.local.cluster.events import leads
-from cli.local.cluster.supervisor import LEADER, Supervisor, leader_among
+from cli.local.cluster.processes import DEAD, PAUSED
+from cli.local.cluster.supervisor import FOLLOWER, LEADER, Supervisor, leader_among
 from cli.terminal.flags import Args
 from cli.terminal.output import echo
 from node.waiting import polls
@@ -16,60 +18,103 @@ ELECTION_TIMEOUT_S = 15.0
 _POLL_S = 0.02
 
 
-def _named_leaders(args: Args) -> Iterator[tuple[str, Supervisor]]:
-    """Yield each argument that is ``leader`` or ``leader.DATACENTER``, with its cluster."""
-    for word in dict.fromkeys(args.positional):
-        name, _, datacenter = word.partition(".")
-        if name != LEADER:
+def _named_roles(args: Args) -> Iterator[tuple[int, str, Supervisor]]:
+    """Yield the position and role of each argument like ``leader`` or ``follower.DATACENTER``, with its cluster."""
+    for position, word in enumerate(args.positional):
+        role, _, datacenter = word.partition(".")
+        if role not in (LEADER, FOLLOWER):
             continue
         federation = federation_of(args)
         supervisor = (federation.supervisors if federation else {"": supervisor_of(args)}).get(datacenter)
-        if supervisor is not None and not supervisor.declares(LEADER):
-            yield word, supervisor
+        if supervisor is not None and supervisor.is_role(role):
+            yield position, role, supervisor
 
 
-def _replaced(args: Args, word: str, name: str) -> Args:
-    label = name + word.removeprefix(LEADER)
-    return args.with_positional(*(label if item == word else item for item in args.positional))
-
-
-def _former_leaders(supervisor: Supervisor) -> list[str]:
-    file = supervisor.layout.former_leaders
+def _former(supervisor: Supervisor, role: str) -> list[str]:
+    file = supervisor.layout.former(role)
     return file.read_text().splitlines() if file.exists() else []
 
 
-def with_current_leader(args: Args) -> Args:
-    """Replace ``leader`` with its name, and remember that for `with_former_leader`."""
-    for word, supervisor in _named_leaders(args):
-        name = supervisor.find(LEADER)
-        names = dict.fromkeys((name, *_former_leaders(supervisor)))
-        supervisor.write_file(supervisor.layout.former_leaders, "\n".join(names))
-        args = _replaced(args, word, name)
-    return args
+def with_current_roles(args: Args) -> Args:
+    """Replace ``leader`` and each ``follower`` with a name, and remember that for `with_former_roles`."""
+    words = list(args.positional)
+    for position, role, supervisor in _named_roles(args):
+        suffix = words[position].removeprefix(role)
+        taken = [word.removesuffix(suffix) for word in words]
+        name = supervisor.find(LEADER) if role == LEADER else supervisor.follower(besides=taken)
+        names = dict.fromkeys((name, *_former(supervisor, role)))
+        supervisor.write_file(supervisor.layout.former(role), "\n".join(names))
+        words[position] = name + suffix
+    return args.with_positional(*words)
 
 
-def with_former_leader(args: Args, state: str) -> Args:
-    """Replace ``leader`` with the last server that was stopped under that name and is in this state, if any."""
-    for word, supervisor in _named_leaders(args):
-        if names := [name for name in _former_leaders(supervisor) if supervisor.state(name) == state]:
-            args = _replaced(args, word, names[0])
-    return args
+def with_former_roles(args: Args, state: str) -> Args:
+    """Replace a role with the last server that was stopped under that name and is in this state, if any."""
+    words = list(args.positional)
+    for position, role, supervisor in _named_roles(args):
+        suffix = words[position].removeprefix(role)
+        labels = [name + suffix for name in _former(supervisor, role) if supervisor.state(name) == state]
+        if labels:
+            words[position] = next((label for label in labels if label not in words), labels[0])
+    return args.with_positional(*words)
 
 
-def report_successors(args: Args) -> None:
-    """Print who replaces each leader that has just been killed, or that nobody can."""
-    killed_at = time.monotonic()
-    for word, supervisor in _named_leaders(args):
-        suffix = word.removeprefix(LEADER)
-        directory = dir_argument_of(layout_of(args))
-        if reason := supervisor.lost_quorum():
-            echo(f"The quorum is lost: {reason}. Next: lictor cluster start {word}{directory}")
-            continue
+class Elections:
+    """Follows the elections that a fault of ``leader`` causes. It does nothing unless the output is a terminal."""
+
+    def __init__(self, args: Args, resolved: Args) -> None:
+        """``resolved`` is the result of `with_current_roles`."""
+        self._directory = dir_argument_of(layout_of(args))
+        roles = _named_roles(args) if sys.stdout.isatty() else ()
+        self._leaders = {resolved.positional[position]: item for position, role, item in roles if role == LEADER}
+        """By the display name of the leader that is hit."""
+        self._hit_at: dict[str, float] = {}
+
+    def is_leader(self, label: str) -> bool:
+        """Whether a process is one of those leaders. Hit them last, so that nothing else counts as their election."""
+        return label in self._leaders
+
+    def record_fault(self, label: str) -> None:
+        """Record that a process has just been hit."""
+        if label in self._leaders:
+            self._hit_at[label] = time.monotonic()
+
+    def report(self) -> None:
+        """Print who replaces each leader, or that nobody can."""
+        pending = {label: self._leaders[label] for label in self._hit_at}
+        for label, supervisor in list(pending.items()):
+            if reason := supervisor.lost_quorum():
+                command = f"lictor cluster {_repair(supervisor, label)}{self._directory}"
+                echo(f"The quorum is lost: {reason}. Next: {command}")
+                del pending[label]
         for _ in polls(ELECTION_TIMEOUT_S, _POLL_S, what="a leader"):
-            if any(map(supervisor.claims_to_lead, supervisor.servers)):
-                elapsed_s = time.monotonic() - killed_at
-                if leader := leader_among(supervisor.status(asks_clients=False)):
-                    echo(f"{leads(leader.name + suffix, leader.term)}, elected after {elapsed_s:.2f} s")
-                    break
-        else:
-            echo(f"No leader after {ELECTION_TIMEOUT_S:g} s. See: lictor cluster status{directory}")
+            pending = {label: item for label, item in pending.items() if not self._report_successor(label, item)}
+            if not pending:
+                return
+        echo(f"No leader after {ELECTION_TIMEOUT_S:g} s. See: lictor cluster status{self._directory}")
+
+    def _report_successor(self, label: str, supervisor: Supervisor) -> bool:
+        former, suffix = _split(supervisor, label)
+        if former in supervisor.connected_nodes():  # a partition has left it with a majority
+            echo(f"{label} still leads a majority")
+            return True
+        others = [name for name in supervisor.servers if name != former]
+        if not any(map(supervisor.claims_to_lead, others)):
+            return False
+        elapsed_s = time.monotonic() - self._hit_at[label]
+        leader = leader_among(supervisor.status(among=others))
+        if leader:
+            echo(f"{leads(leader.name + suffix, leader.term)}, elected after {elapsed_s:.2f} s")
+        return leader is not None
+
+
+def _split(supervisor: Supervisor, label: str) -> tuple[str, str]:
+    """Return a server's name, and the datacenter that follows it in its display name."""
+    name = label if label in supervisor.names else label.rpartition(".")[0]
+    return name, label.removeprefix(name)
+
+
+def _repair(supervisor: Supervisor, label: str) -> str:
+    name, suffix = _split(supervisor, label)
+    verb = {DEAD: "start", PAUSED: "resume"}.get(supervisor.state(name))
+    return f"{verb} {LEADER}{suffix}" if verb else "heal"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from cli.local.cluster.processes import DEAD, PAUSED
 from cli.local.cluster.supervisor import NodeStatus
 from cli.terminal.output import Styled
@@ -13,6 +15,8 @@ _COLOURS = {DEAD: "red", PAUSED: "yellow", "leader": "green", "candidate": "yell
 def node_row(node: NodeStatus, suffix: str = "") -> tuple[object, ...]:
     """Return a node's cells. ``suffix`` follows its name."""
     state, raft = (Styled(word, _COLOURS[word]) if word in _COLOURS else word for word in (node.state, node.raft))
+    if node.cut_off and node.role == "server" and sys.stdout.isatty():  # scripts read the columns by position
+        state = Styled(f"{node.state}, cut off", "yellow")
     return (
         node.name + suffix,
         node.role,

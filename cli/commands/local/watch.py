@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from cli.commands.local.tables import NODE_COLUMNS, node_row
+from cli.errors import UserFacingError
 from cli.local.cluster.events import Event, Observation, events_between
 from cli.local.cluster.supervisor import NodeStatus, Supervisor, leader_among
 from cli.terminal.output import Styled, echo
@@ -60,6 +61,8 @@ def _frames(supervisors: Sequence[Supervisor]) -> Iterator[_Frame]:
         rows = []
         events = []
         for supervisor, before in known.items():
+            with suppress(UserFacingError):  # its file is being edited
+                supervisor.reload()
             datacenter = supervisor.config.datacenter
             nodes = supervisor.status(asks_clients=False)
             known[supervisor] = _observe(supervisor, nodes, before)

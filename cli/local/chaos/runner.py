@@ -10,10 +10,11 @@ from collections.abc import Callable
 import msgspec
 
 from cli.errors import UserFacingError
-from cli.local.chaos import service_faults
+from cli.local.chaos import host_faults, service_faults
 from cli.local.chaos.audit import Unavailable, audit, lost, misplaced
 from cli.local.chaos.calls import Caller, Route
 from cli.local.chaos.history import Fault, History, LeaderSpan
+from cli.local.chaos.host_faults import HOST_FAULTS
 from cli.local.chaos.linearizability import Verdict, check, session_violations
 from cli.local.chaos.load import Load
 from cli.local.chaos.service_faults import SERVICE_FAULTS
@@ -45,6 +46,7 @@ FAULT_KINDS = (
     "stall",
     *SLOW_FAULTS,
     *SERVICE_FAULTS,
+    *HOST_FAULTS,
 )
 
 # Bounds of the pause between faults, and of a fault's length.
@@ -52,7 +54,7 @@ FAULT_INTERVAL_S = (0.8, 2.5)
 FAULT_DURATION_S = (0.5, 3.5)
 
 STALL_S = 3.0
-DURATION_FACTORS = {"link": 2.0, "slow-disk": 2.0, "slow-link": 2.0}
+DURATION_FACTORS = {"link": 2.0, "slow-disk": 2.0, "slow-link": 2.0, **dict.fromkeys(HOST_FAULTS, 2.0)}
 """These faults last longer, so that some end before they are detected and some after."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
 """The clock skews to inject. Node certificates tolerate a skew of five minutes."""
@@ -167,6 +169,8 @@ class Faults:
     async def _targets(self, kind: str) -> list[str]:
         if kind in SERVICE_FAULTS:
             return [self.rng.choice(list(service_faults.apps_of(self.cluster)))]
+        if kind in HOST_FAULTS:
+            return [self.rng.choice(host_faults.hosts_of(self.cluster))]
         servers = self.cluster.servers
         if kind in ("kill-all", "link"):
             return servers
@@ -187,6 +191,10 @@ class Faults:
         if kind in SERVICE_FAULTS:
             self.caller.down.update(nodes)
             await asyncio.to_thread(service_faults.inject, self.cluster, kind, nodes[0])
+            return
+        if kind in HOST_FAULTS:
+            self.caller.down.update(host_faults.silenced(self.cluster, kind, nodes[0]))
+            await asyncio.to_thread(host_faults.inject, self.cluster, kind, nodes[0])
             return
         if kind in ("partition", "one-way"):
             await asyncio.to_thread(self.cluster.partition, nodes, one_way=kind == "one-way")
@@ -212,9 +220,10 @@ class Faults:
         await _on_each(nodes, actions.get(kind, self.cluster.kill))
 
     async def _undo(self, kind: str, nodes: list[str]) -> None:
-        if kind in SERVICE_FAULTS:
+        if kind in (*SERVICE_FAULTS, *HOST_FAULTS):
+            undo = host_faults.undo if kind in HOST_FAULTS else service_faults.undo
             try:
-                await asyncio.to_thread(service_faults.undo, self.cluster, kind, nodes[0])
+                await asyncio.to_thread(undo, self.cluster, kind, nodes[0])
             except UserFacingError as error:  # the run fails unless it recovers by the end
                 self.log(str(error))
             self.caller.down.clear()

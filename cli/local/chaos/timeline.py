@@ -41,6 +41,9 @@ FAULTS = {
     "pause-app": ("#f5b041", "app paused"),
     "kill-sidecar": ("#a04000", "sidecar killed"),
     "stop-instance": ("#85929e", "stopped"),
+    "kill-host": ("#922b21", "host killed"),
+    "pause-host": ("#ca6f1e", "host paused"),
+    "partition-host": ("#5b2c6f", "host partitioned"),
 }
 """The colour of each fault, and what it did to its nodes."""
 UNKNOWN_FAULT = ("#566573", "other fault")

@@ -1,6 +1,7 @@
 """A cluster on one machine: one process per node, with all data, logs and pid files under one directory.
 
 DIR/cluster.toml    configuration: generated once, then free to edit
+DIR/nodes.json      the nodes that it has started, even if the file has lost them
 DIR/tls/            node certificates
 DIR/data/NODE/      a node's journal, snapshots, registrations
 DIR/logs/NODE.log   its output

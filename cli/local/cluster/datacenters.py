@@ -80,7 +80,7 @@ class Datacenters:
             targets += [(supervisor, item) for item in ([supervisor.find(node)] if node else supervisor.names)]
         return list(dict.fromkeys(targets))
 
-    def partition(self, isolated: Sequence[Target]) -> None:
+    def partition(self, isolated: Sequence[Target], *, hosts: bool = False) -> None:
         """Cut the connections between these nodes and all others, in every datacenter."""
         nodes = self.find_all(self.supervisors)
         if len(isolated) == len(nodes):
@@ -88,7 +88,8 @@ class Datacenters:
         for target in nodes:
             supervisor, name = target
             others = [other for other in nodes if (other in isolated) != (target in isolated)]
-            supervisor.block(name, [other[1] if other[0] is supervisor else full_name(other) for other in others])
+            peers = [other[1] if other[0] is supervisor else full_name(other) for other in others]
+            supervisor.block(name, peers, hosts=hosts)
         for supervisor in self.supervisors.values():
             supervisor.layout.partition.write_text("\n".join(name for owner, name in isolated if owner is supervisor))
 

@@ -7,8 +7,10 @@ import itertools
 import random
 import socket
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from cli.api.other_clusters import describe, pid_file_of
 from cli.errors import CliError
 from cli.local.cluster.layout import HOST, Plan
 from node.config.local_cluster import BLOCK_PORTS
@@ -36,16 +38,27 @@ def node_ports(node: NodeConfig) -> list[tuple[str, int, bool]]:
     return [entry for entry in ports if entry[1]]
 
 
+def listeners() -> dict[int, int]:
+    """Return the pid that listens on each port, as far as this user may know it."""
+    import psutil
+
+    try:
+        entries = psutil.net_connections("inet")
+    except psutil.Error:
+        return {}
+    return {
+        item.laddr.port: item.pid for item in entries if item.laddr and item.pid and item.status in ("LISTEN", "NONE")
+    }
+
+
 def owner_of(port: int) -> str:
     """Return the process that listens on a port, such as `` (held by redis-server, pid 42)``, if it can be found."""
     import psutil
 
-    try:
-        for entry in psutil.net_connections("inet"):
-            if entry.laddr and entry.laddr.port == port and entry.pid and entry.status in ("LISTEN", "NONE"):
-                return f" (held by {psutil.Process(entry.pid).name()}, pid {entry.pid})"
-    except psutil.Error:
-        pass
+    with suppress(psutil.Error):
+        if pid := listeners().get(port):
+            pid_file = pid_file_of(pid)
+            return f" (held by {describe(pid_file) if pid_file else psutil.Process(pid).name()}, pid {pid})"
     return ""
 
 

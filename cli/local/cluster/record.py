@@ -21,6 +21,8 @@ class Record(msgspec.Struct, frozen=True):
     workloads: tuple[Workload, ...] = ()
     """The workloads as of the last ``up -config``. Other commands ignore workloads added to the file later."""
     placement: Placement = msgspec.field(default_factory=Placement)
+    applied: dict[str, str] | None = None
+    """The digests of the file's parts as of the last ``up -config``. See `cli.local.cluster.edits`."""
 
 
 def read_record(path: Path) -> Record | None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import partial
 from itertools import cycle
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from cli.errors import UsageError
 from cli.local.cluster.app_launcher import launch_command, placeholders
+from cli.local.cluster.checks import check_of
 from node.config.local_cluster import Placement
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from proxy.transparent.settings import parse_pass
@@ -52,6 +54,8 @@ class Workload(msgspec.Struct, frozen=True):
     sidecar_port: int = 0
     """With automatic ports, that of the mesh listener. The upstreams use the following ones."""
     meta: dict[str, str] = {}
+    check: dict[str, Any] = {}
+    """The definition of its declared health check."""
 
     def app_command(self, relay_port: int) -> list[str]:
         """Return the command that starts its app. ``relay_port`` is that of the pytest plugin's relay, or 0."""
@@ -142,6 +146,7 @@ def _instances(service: ServiceConfig, agents: list[str], placement: Placement) 
             stop_signal=service.stop_signal,
             sidecar_port=placement.automatic_port(f"sidecar of {name}", listeners) if is_automatic else 0,
             meta=meta,
+            check=check_of(service, port, partial(_expand, port=port, ports=ports, meta=meta)),
         )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Self
 
 from pytest_lictor.endpoint import Observer, unobserved
-from pytest_lictor.program import Program
+from pytest_lictor.program import MeshError, Program
 from pytest_lictor.report import Snapshot, take_snapshot
 from pytest_lictor.timeline import Timeline
 
@@ -40,6 +40,7 @@ class Faults:
         self.program = program
         self.timeline = timeline
         self.isolated_nodes: list[str] = []
+        self._isolates_hosts = False
         self.injected = 0
         """How many there have been."""
         self.observer_of: Callable[[str], Observer] = lambda service: unobserved
@@ -94,11 +95,11 @@ class Faults:
             repair()
             del self._repairs[fault]
 
-    def signal(self, verb: str, names: Sequence[str]) -> Fault:
-        """Kill, stop or pause processes."""
-        return self.inject(
-            f"{verb} {', '.join(names)}", lambda: self.cluster(verb, *names), lambda: self.revive(names)
-        )
+    def signal(self, verb: str, names: Sequence[str], *, host: bool = False) -> Fault:
+        """Kill, stop or pause processes, or whole hosts. Reviving a node also revives what has failed with it."""
+        flags = ["-host"] if host else []
+        description = f"{verb} {'host ' if host else ''}{', '.join(names)}"
+        return self.inject(description, lambda: self.cluster(verb, *flags, *names), lambda: self.revive(names))
 
     def revive(self, names: Sequence[str] | None = None) -> None:
         """Resume or start these processes, or all, and wait until they get calls."""
@@ -109,20 +110,25 @@ class Faults:
             self.cluster("start", *dead)
         self.cluster("wait")
 
-    def partition_nodes(self, names: Sequence[str]) -> Fault:
-        """Move nodes to the other side of the partition."""
+    def partition_nodes(self, names: Sequence[str], *, host: bool = False) -> Fault:
+        """Move nodes, or whole hosts, to the other side of the partition."""
+        if self.isolated_nodes and host != self._isolates_hosts:
+            others = ", ".join(self.isolated_nodes)
+            raise MeshError(f"{others} was partitioned with host={self._isolates_hosts}. Use the same, or undo that")
+
+        def apply() -> None:
+            self._isolates_hosts = host
+            self._isolate([*self.isolated_nodes, *names])
 
         def repair() -> None:
             self._isolate([name for name in self.isolated_nodes if name not in names])
             self.cluster("wait")
 
-        return self.inject(
-            f"partition {', '.join(names)}", lambda: self._isolate([*self.isolated_nodes, *names]), repair
-        )
+        return self.inject(f"partition {'host ' if host else ''}{', '.join(names)}", apply, repair)
 
     def _isolate(self, names: list[str]) -> None:
         if names:
-            self.cluster("partition", *names)
+            self.cluster("partition", *(["-host"] if self._isolates_hosts else []), *names)
         else:
             self.cluster("heal", "-nodes")
         self.isolated_nodes = names

@@ -82,9 +82,24 @@ class Node(Member):
         self.api = Endpoint.parse(status["http"], {"X-Consul-Token": token} if token else {})
         """Its HTTP API."""
 
-    def partition(self) -> Fault:
-        """Cut it off from the nodes that are not partitioned. The test can still reach it."""
-        return self._faults.partition_nodes([self.name])
+    def kill(self, *, host: bool = False) -> Fault:
+        """Kill its agent with SIGKILL. With ``host``, also kill the sidecars, gateways and apps on it."""
+        return self._faults.signal("kill", self._processes, host=host)
+
+    def stop(self, *, host: bool = False) -> Fault:
+        """Stop its agent gracefully, or with ``host`` everything on it."""
+        return self._faults.signal("stop", self._processes, host=host)
+
+    def pause(self, *, host: bool = False) -> Fault:
+        """Freeze its agent with SIGSTOP, or with ``host`` everything on it."""
+        return self._faults.signal("pause", self._processes, host=host)
+
+    def partition(self, *, host: bool = False) -> Fault:
+        """Cut its agent off from the nodes that are not partitioned. The test can still reach it.
+
+        The calls of its services continue. With ``host``, no call crosses the partition either.
+        """
+        return self._faults.partition_nodes([self.name], host=host)
 
     def slow_disk(self, seconds: float) -> Fault:
         """Make each sync of a server's Raft log take this much longer."""

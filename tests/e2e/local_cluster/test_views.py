@@ -3,12 +3,16 @@
 import json
 import os
 import sys
+from http.client import HTTPException
 
 import pytest
 
 from cli.errors import UserFacingError
+from cli.local.cluster.layout import Layout
+from cli.local.cluster.supervisor import Supervisor
 from cli.main import main
-from tests.support.nodes.processes import ROOT, a_free_port, mesh
+from pytest_lictor import Mesh
+from tests.support.nodes.processes import ROOT
 from tests.support.promises import wait_until
 from tests.support.views import check
 from tests.support.views.truth import Truth
@@ -18,11 +22,23 @@ pytestmark = pytest.mark.slow
 SEEDS = [int(seed) for seed in os.environ.get("LICTOR_SEEDS", "6").split(",")]
 
 
+CONFIG = f"""
+[services.api]
+command = {json.dumps([sys.executable, str(ROOT / "examples/echo_server.py")])}
+port = 8080
+node = "client-1"
+
+[services.web]
+upstreams = ["api"]
+node = "client-2"
+"""
+
+
 class LocalCluster(check.Cluster):
-    def __init__(self, stage, capsys):
-        self._stage = stage
+    def __init__(self, mesh, capsys):
+        self._mesh = mesh
         self._capsys = capsys
-        self._supervisor = stage.supervisor
+        self._supervisor = Supervisor(Layout(mesh.directory))
         self.truth = Truth(self._supervisor.servers, ["client-1", "client-2"])
         self.instances = {"web": "web-1", "api": "api-1"}
 
@@ -42,7 +58,18 @@ class LocalCluster(check.Cluster):
         return self._supervisor.api(node, 10.0).put(f"/v1/{path}", body).json()
 
     def inject(self, step):
-        self._stage.cluster(step.action, *step.names)
+        self._mesh.run("cluster", step.action, *(["-host"] if step.is_host else []), *step.names)
+
+    def resize(self, servers):
+        self._mesh.run(f"cluster up -servers {servers}")
+        self._supervisor.reload()
+        return self._supervisor.servers
+
+    def call(self):
+        try:
+            return self._mesh.services["web"].upstream("api").get(timeout=3).status == 200
+        except (OSError, HTTPException):
+            return False
 
     def require(self, *stages):
         for views in stages:
@@ -51,22 +78,24 @@ class LocalCluster(check.Cluster):
 
     def check_processes(self):
         rows = json.loads(self._main("cluster status -json").stdout)
-        assert {row["name"]: row["state"] for row in rows if row["state"] != "running"} == self.truth.stopped
-        assert "".join(row["name"] for row in rows if row["raft"] == "leader") == self.truth.leader
+        truth = self.truth
+        failed = {self.instances[name]: node for name, node in truth.hosts.items() if node in truth.failed_hosts}
+        stopped = truth.stopped | {name: truth.stopped[node] for name, node in failed.items()}
+        assert {row["name"]: row["state"] for row in rows if row["state"] != "running"} == stopped
+        assert [row["name"] for row in rows if row["role"] == "server"] == truth.servers
+        assert "".join(row["name"] for row in rows if row.get("raft") == "leader") == truth.leader
         assert ("The quorum is lost" in self._main("cluster status").stderr) == (not self.truth.majority)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_views_agree(tmp_path, monkeypatch, capsys, seed):
-    with mesh(tmp_path) as stage:
-        monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(stage.layout.directory))
-        port = a_free_port()
-        server = ["env", f"PORT={port}", sys.executable, str(ROOT / "examples/echo_server.py")]
-        stage.stand("api", "api-1", port=port, command=server)
-        stage.stand("web", "web-1", upstreams="api")
-        stage.lictor("intentions", "create", "-deny", "*", "api")
+    (tmp_path / "mesh.toml").write_text(CONFIG)
+    with Mesh(tmp_path, tmp_path / "mesh.toml", clients=2) as mesh:
+        monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(mesh.directory))
+        mesh.deny("*", "api")
+        mesh.allow("web", "api")
         story = []
         try:
-            check.play(LocalCluster(stage, capsys), seed, story.append)
+            check.play(LocalCluster(mesh, capsys), seed, story.append)
         finally:
             print(*story, sep="\n")

@@ -1,4 +1,4 @@
-"""Kill, pause, partition and restart simulated nodes, and check that every view tells the truth."""
+"""Kill, pause, partition, restart and resize simulated nodes and hosts, and check that every view tells the truth."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def trust_stale_checks() -> None:
 
 def passes(seeds: range, scratch: str, *, prints_log: bool) -> bool:
     plan = generate(seeds[0])
-    plan = replace(plan, servers=max(3, plan.servers), heartbeat_s=0.15, steps=())
+    plan = replace(plan, servers=max(3, plan.servers), agents=2, heartbeat_s=0.15, steps=())
     outcome = run(plan, scratch, partial(play, seeds))
     if prints_log:
         print(*outcome.log, sep="\n")

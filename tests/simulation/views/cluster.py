@@ -12,6 +12,7 @@ from tests.simulation.cluster import operations, program
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.hosts import AGENT, Failed, Service
+from tests.simulation.cluster.mesh import call
 from tests.simulation.cluster.plan import Plan
 from tests.simulation.cluster.verdict import VIOLATIONS, Invariant, eventually, violate
 from tests.simulation.cluster.world import World
@@ -31,20 +32,22 @@ class SimulatedCluster(check.Cluster):
         for is_server in [True] * (plan.servers - 1) + [False] * plan.agents:
             operations.join(world, world.new_host(is_server=is_server))
         self._hosts = {host.name: host for host in world.hosts}
-        self._killed: dict[str, Service] = {}
+        self._world = world
+        self._killed: dict[str, dict[str, Service]] = {}
         names = list(self._hosts)
-        self.truth = Truth(names[: plan.servers], names[plan.servers :])
+        self.truth = Truth(names[: plan.servers], names[plan.servers :], can_isolate_agents=False)
         self.instances = {}
         world.insist(partial(first.run, "intentions create -replace -deny * api"))
+        world.insist(partial(first.run, "intentions create -replace web api"))
         for service in ("web", "api"):
-            instance = world.mesh.new_instance(world.hosts[plan.servers], service)
+            instance = world.mesh.new_instance(self._hosts[self.truth.hosts[service]], service)
             world.insist(partial(world.mesh.deploy, instance))
             self.instances[service] = instance.id
-        self.require([partial(self._all_vote, first.name)])
+        self.require([partial(self._all_vote, first.name, plan.servers)])
         NETWORK.drop_rules.append(self._is_cut)
 
-    def _all_vote(self, node: str) -> None:
-        assert len(self.get(node, "status/peers")) == len(self.truth.servers)
+    def _all_vote(self, node: str, servers: int) -> None:
+        assert len(self.get(node, "status/peers")) == servers
 
     def _listens(self, node: str) -> bool:
         return any(key[-1] == RPC_PORT and item.backlog is not None for key, item in self._hosts[node].ports.items())
@@ -72,20 +75,55 @@ class SimulatedCluster(check.Cluster):
     def inject(self, step: Step) -> None:
         for name in step.names:
             services = self._hosts[name].services
+            hit = list(services.enabled) if step.is_host or name in self.truth.failed_hosts else [AGENT]
             match step.action:
                 case "kill":
-                    self._killed[name] = services.enabled.pop(AGENT)
-                    self._killed[name].process.send_signal(signal.SIGKILL)
+                    self._killed[name] = {key: services.enabled.pop(key) for key in hit}
+                    for service in self._killed[name].values():
+                        service.process.send_signal(signal.SIGKILL)
                 case "start":
-                    services.enable(AGENT, self._killed.pop(name))
+                    for key, service in self._killed.pop(name).items():
+                        services.enable(key, service)
                 case "restart":
                     services.enable(AGENT, services.disable(AGENT))
                 case "pause":
-                    services.enabled[AGENT].process.send_signal(signal.SIGSTOP)
+                    for key in hit:
+                        services.enabled[key].process.send_signal(signal.SIGSTOP)
                     if not self._listens(name):
                         self.truth.closed.add(name)
                 case "resume":
-                    services.enabled[AGENT].process.send_signal(signal.SIGCONT)
+                    for key in hit:
+                        services.enabled[key].process.send_signal(signal.SIGCONT)
+
+    def resize(self, servers: int) -> list[str]:
+        """Take the steps of ``lictor cluster up``, which needs real processes."""
+        world = self._world
+        names = list(self.truth.servers)
+        first = self._hosts[names[0]]
+        while len(names) < servers:
+            host = world.new_host(is_server=True)
+            operations.join(world, host)
+            self._hosts[host.name] = host
+            names.append(host.name)
+            self.require([partial(self._all_vote, first.name, len(names))])
+        while len(names) > servers:
+            host = self._hosts.pop(names.pop())
+            world.insist(partial(first.run, f"operator raft transfer-leader -id {first.name}"))
+            world.insist(partial(first.run, f"operator raft remove-peer -id {host.name}"))
+            host.services.disable(AGENT)
+            world.retire(host)
+            world.insist(partial(self._deregister, first.name, host.name))
+        return names
+
+    def _deregister(self, server: str, name: str) -> None:
+        if any(row["Node"] == name for row in self.get(server, "catalog/nodes")):
+            self._hosts[server].run(f"force-leave {name}")
+
+    def call(self) -> bool:
+        try:
+            return self._hosts[self.truth.hosts["web"]].call(call) == self.instances["api"]
+        except Failed:
+            return False
 
     def require(self, *stages: Sequence[Callable[[], None]]) -> None:
         deadline = KERNEL.now + check.DEADLINE_S

@@ -32,7 +32,7 @@ class Output(NamedTuple):
 
 
 class Cluster(ABC):
-    """It has one instance each of ``web`` and ``api``, with sidecars on its first client agent."""
+    """It has one instance each of ``web`` and ``api``, on `Truth.hosts`, and ``web`` is allowed to call."""
 
     truth: Truth
     instances: dict[str, str]
@@ -51,6 +51,14 @@ class Cluster(ABC):
     def inject(self, step: Step) -> None: ...
 
     @abstractmethod
+    def resize(self, servers: int) -> list[str]:
+        """Add servers, or remove the last ones, and return the names of all."""
+
+    @abstractmethod
+    def call(self) -> bool:
+        """Return whether a call from ``web`` reaches ``api``."""
+
+    @abstractmethod
     def require(self, *stages: Sequence[Callable[[], None]]) -> None:
         """Repeat each check until it raises no AssertionError, stage by stage. All share one deadline."""
 
@@ -67,10 +75,12 @@ def play(cluster: Cluster, seed: int, narrate: Callable[[str], None]) -> None:
     for _ in range(ROUNDS):
         for number in range(rng.randint(1, 3)):
             step = truth.draw(rng, may_write=not number)
-            narrate(f"seed {seed}: {step.action} {' '.join(step.names)}")
+            narrate(f"seed {seed}: {step.action}{' -host' if step.is_host else ''} {' '.join(step.names)}")
             _take(cluster, step, rng)
         views = [partial(view, cluster, node) for node in truth.running for view in VIEWS]
-        cluster.require(*_settling(cluster), [*views, cluster.check_processes])
+        cluster.require(*_settling(cluster), [*views, partial(calls, cluster), cluster.check_processes])
+        if truth.is_mesh_current:
+            truth.enforced = truth.intention
         had_outage |= not truth.majority
     for step in truth.repairs():
         _take(cluster, step, rng)
@@ -100,6 +110,8 @@ def _take(cluster: Cluster, step: Step, rng: random.Random) -> None:
         for command in filter(None, commands):
             output = cluster.run(rng.choice(truth.majority), f"intentions {command}")
             assert output.code == 0, output
+    elif step.action == "resize":  # by two, because autopilot removes a dead server from an even number
+        truth.servers = cluster.resize(3 if len(truth.servers) > 3 else 5)
     else:
         cluster.inject(step)
     truth.apply(step)
@@ -117,7 +129,8 @@ def find_leader(cluster: Cluster) -> None:
 def _require_states(truth: Truth, observer: str, states: dict[str, str]) -> None:
     for node in truth.nodes:
         assert states.get(node, "unknown") in truth.states(observer, node), (node, states)
-    assert states.keys() >= set(truth.servers), states
+    assert set(truth.servers) <= states.keys(), states
+    assert observer not in truth.majority or states.keys() <= set(truth.nodes), states
 
 
 def _require_outage(truth: Truth, observer: str, text: str) -> None:
@@ -193,6 +206,8 @@ def status(cluster: Cluster, node: str) -> None:
         raise RuntimeError(f"status on {node} has a leader, and gives no diagnosis: {body['Error']}")
     down = {row["Node"] for row in body["Troubles"] if row["Code"] in ("server-down", "agent-down")}
     assert down == _missing(truth), body["Troubles"]
+    if truth.hosts["api"] not in truth.failed_hosts:
+        assert not re.search("Unreachable as a result|nobody can call", output.stdout), body["Troubles"]
     own = cluster.get(truth.leader, "agent/self")["Member"]
     assert body["Leader"] == f"{own['Addr']}:{own['Port']}", body["Leader"]
 
@@ -219,6 +234,7 @@ def list_peers(cluster: Cluster, node: str) -> None:
         _require_outage(truth, node, output.text)
         return
     assert [name for name, row in output.rows.items() if "leader" in row] == [truth.leader], output
+    assert sorted(name for name, row in output.rows.items() if "true" in row) == sorted(truth.servers), output
     failed = set(re.findall(r"the status of (\S+) is failed", output.stderr))
     assert failed == _missing(truth) - set(truth.clients), output
 
@@ -254,7 +270,7 @@ def why(cluster: Cluster, node: str) -> None:
     assert output.stdout, output
     cause = json.loads(output.stdout)["Cause"]
     is_denied = INTENTIONS[truth.intention].verdict == "Denied"
-    if truth.clients[0] not in truth.majority:
+    if not truth.is_mesh_current:
         assert cause == "agent" or (is_denied and cause == "denied"), output
     elif is_denied:
         assert cause == "denied", output
@@ -262,4 +278,22 @@ def why(cluster: Cluster, node: str) -> None:
         assert output.code == 0, output
 
 
-VIEWS = (cluster_page, members, status, check, list_peers, intentions_check, matrix, why, history)
+def health(cluster: Cluster, node: str) -> None:
+    """The command and the Services page give one answer about an instance."""
+    truth = cluster.truth
+    if node not in truth.majority:
+        return
+    is_healthy = truth.hosts["api"] in truth.majority
+    output = cluster.run(node, "health api")
+    assert ("passing" in output.rows.get(cluster.instances["api"], ())) == is_healthy, output
+    (row,) = (row for row in cluster.get(node, "internal/ui/services") if row["Name"] == "api")
+    assert (row["ChecksCritical"] + row["Unreachable"] == 0) == is_healthy, row
+
+
+def calls(cluster: Cluster) -> None:
+    truth = cluster.truth
+    if truth.calls_succeed is not None and truth.hosts["web"] not in truth.failed_hosts:
+        assert cluster.call() == truth.calls_succeed
+
+
+VIEWS = (health, cluster_page, members, status, check, list_peers, intentions_check, matrix, why, history)

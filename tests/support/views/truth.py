@@ -28,10 +28,12 @@ INTENTIONS = {
 
 
 class Step(NamedTuple):
-    """``action`` is ``intention``, or a subcommand of ``lictor cluster``."""
+    """``action`` is ``intention``, ``resize``, or a subcommand of ``lictor cluster``."""
 
     action: str
     names: tuple[str, ...] = ()
+    is_host: bool = False
+    """Whether it hits the sidecars and apps too."""
 
 
 @dataclass
@@ -42,8 +44,15 @@ class Truth:
     """``dead`` or ``paused``, by node."""
     closed: set[str] = field(default_factory=set)
     """The nodes whose RPC port is closed: they are dead, or were paused while they started."""
+    failed_hosts: set[str] = field(default_factory=set)
+    """The stopped nodes whose sidecars and apps are stopped too."""
     isolated: tuple[str, ...] = ()
-    intention: str = "none"
+    isolates_hosts: bool = False
+    can_isolate_agents: bool = True
+    """Whether a partition can spare the calls."""
+    intention: str = "allow"
+    enforced: str = ""
+    """The intention that the sidecars are known to have, even while they cannot reach the servers."""
     leader: str = ""
     """As of the last check."""
 
@@ -59,6 +68,24 @@ class Truth:
     def majority(self) -> list[str]:
         """The running nodes that reach a quorum."""
         return [name for name in self.running if 2 * len(self.servers_of(name)) > len(self.servers)]
+
+    @property
+    def hosts(self) -> dict[str, str]:
+        """The node of each service's only instance."""
+        return {"api": self.clients[0], "web": self.clients[-1]}
+
+    @property
+    def is_mesh_current(self) -> bool:
+        return set(self.hosts.values()) <= set(self.majority)
+
+    @property
+    def calls_succeed(self) -> bool | None:
+        """Whether ``web`` reaches ``api``; None if it may be either."""
+        is_cut = self.isolates_hosts and not self.are_linked(*self.hosts.values())
+        if is_cut or self.failed_hosts & set(self.hosts.values()):
+            return False
+        intention = self.intention if self.is_mesh_current else self.enforced
+        return {"allow": True, "deny": False, "none": False}.get(intention)
 
     def are_linked(self, one: str, other: str) -> bool:
         return (one in self.isolated) == (other in self.isolated)
@@ -85,13 +112,22 @@ class Truth:
         if len(self.running) > 1:
             targets = self.running + [name for name in self.running if name == self.leader]
             steps += (Step(action, (rng.choice(targets),)) for action in ("kill", "kill", "pause", "restart"))
+            hosts = [name for name in self.hosts.values() if name in self.running] or targets
+            steps += (Step(action, (rng.choice(hosts),), is_host=True) for action in ("kill", "pause"))
         if not self.isolated:
-            steps += (Step("partition", tuple(rng.sample(self.nodes, count))) for count in (1, 2))
+            is_host = rng.random() < 0.5 or not self.can_isolate_agents
+            steps += (Step("partition", tuple(rng.sample(self.nodes, count)), is_host) for count in (1, 2))
+        if may_write and not self.repairs():
+            steps += [Step("resize")] * 2
         if may_write and self.majority:
             steps += (Step("intention", (name,)) for name in rng.sample(list(INTENTIONS), 3))
         return rng.choice(steps)
 
     def apply(self, step: Step) -> None:
+        if step.is_host and step.action != "partition":
+            self.failed_hosts.add(step.names[0])
+        if step.action == "intention" or (step.is_host and step.action == "kill"):
+            self.enforced = ""
         match step.action:
             case "kill":
                 self.stopped[step.names[0]] = "dead"
@@ -101,7 +137,9 @@ class Truth:
             case "start" | "resume":
                 del self.stopped[step.names[0]]
                 self.closed.discard(step.names[0])
+                self.failed_hosts.discard(step.names[0])
             case "partition" | "heal":
                 self.isolated = step.names
+                self.isolates_hosts = step.is_host
             case "intention":
                 self.intention = step.names[0]

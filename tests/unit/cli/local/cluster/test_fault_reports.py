@@ -13,6 +13,10 @@ from cli.main import main
 
 def test_a_second_partition_names_the_reconnected_nodes(monkeypatch, capsys):
     cluster = Mock(names=list("abcd"), find_all=list, partitioned_nodes=lambda: ["a", "b"])
+    cluster.has_host_partition.return_value = False
+    monkeypatch.setattr(faults, "Elections", Mock())
+    monkeypatch.setattr(faults, "unaffected", lambda args, verb: [])
+    monkeypatch.setattr(faults, "supervisors_of", lambda args: [cluster])
     monkeypatch.setattr(faults, "federation_of", lambda args: None)
     monkeypatch.setattr(faults, "supervisor_of", lambda args: cluster)
     assert main(["cluster", "partition", "a", "b"]) == 0
@@ -23,7 +27,8 @@ def test_a_second_partition_names_the_reconnected_nodes(monkeypatch, capsys):
 
 def test_only_a_paused_node_is_reported_as_resumed(monkeypatch, capsys):
     cluster = Mock(state={"a": RUNNING, "b": PAUSED}.get)
-    monkeypatch.setattr(faults, "with_former_leader", lambda args, state: args)
+    monkeypatch.setattr(faults, "with_former_roles", lambda args, state: args)
+    monkeypatch.setattr(faults, "with_host_processes", lambda args, state: args)
     monkeypatch.setattr(faults, "targets_of", lambda args: [((cluster, name), name) for name in args.positional])
     assert main(["cluster", "resume", "a", "b"]) == 0
     assert capsys.readouterr() == ("Resumed b\n", "Note: a was not paused\n")

@@ -37,6 +37,9 @@ class Cluster(Supervisor):
     def heal(self):
         pass
 
+    def has_host_partition(self):
+        return False
+
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):

@@ -1,0 +1,145 @@
+"""Faults of whole hosts. In a local cluster, a *host* is a node with the sidecars, gateways and apps on it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from cli.api.local_nodes import process_stat
+from cli.errors import CliError, Rejected, UserFacingError
+from cli.local.cluster.ports import listeners
+from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.local.cluster.workloads import PROXY, Workload
+from node.waiting import polls
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow, PartitionedProxy
+
+_POLL_S = 0.02
+_API_WAIT_S = 3.0
+
+
+class Host:
+    """One node, and what runs on it."""
+
+    def __init__(self, cluster: Supervisor, name: str) -> None:
+        """``name`` is that of the node, or of a workload on it."""
+        self.cluster = cluster
+        self.node = next((item.node for item in cluster.layout.workloads if item.name == name), name)
+        self.workloads = [item for item in cluster.layout.workloads if item.node == self.node]
+
+    def processes(self, *states: str) -> list[str]:
+        """Return the workloads that have a process of their own in one of these states."""
+        names = (item.name for item in self.workloads if item.process_name == item.name)
+        return [name for name in names if self.cluster.state(name) in states]
+
+    def fail(self, verb: str) -> list[str]:
+        """``kill``, ``stop`` or ``pause`` all that runs. Return the workloads. Raises UserFacingError."""
+        cluster = self.cluster
+        workloads = self.processes(RUNNING, PAUSED)
+        agent = [self.node] if cluster.state(self.node) != DEAD else []
+        if not (agent or workloads or verb == "stop"):
+            raise CliError(f"nothing runs on {self.node}. Start it: lictor cluster start -host {self.node}")
+        failed = dict.fromkeys([*self.failed_workloads(), *workloads])
+        cluster.write_file(cluster.layout.failed_host(self.node), json.dumps(list(failed)))
+        if verb == "kill":
+            cluster.kill(*agent, *workloads)
+        elif verb == "pause":
+            for name in (*agent, *workloads):
+                cluster.pause(name)
+        else:
+            cluster.stop(workloads)  # first, because they need their agent to drain
+            cluster.stop(agent)
+        return workloads
+
+    def failed_workloads(self) -> list[str]:
+        """Return the workloads that have failed together with the node, if that has not been undone."""
+        file = self.cluster.layout.failed_host(self.node)
+        names = json.loads(file.read_text()) if file.exists() else []
+        return [item.name for item in self.workloads if item.name in names]
+
+    def user_processes(self) -> list[str]:
+        """Describe the proxies and apps that the user has started. Only a running agent knows them."""
+        if self.cluster.state(self.node) != RUNNING:
+            return []
+        agent = self.cluster.api(self.node, 0.0).agent
+        declared = {item.name: item for item in self.workloads}
+        with suppress(UserFacingError):
+            rows = [row for row in agent.services().fetch().values() if not _is_supervised(row, declared)]
+            pids = listeners() if rows else {}
+            return [f"{row['ID']} (pid {pids[row['Port']]})" for row in rows if row["Port"] in pids]
+        return []
+
+    def proxies(self) -> list[PartitionedProxy]:
+        """Return what the agent knows of its proxies. Raises UserFacingError."""
+        try:
+            return self.cluster.api(self.node, _API_WAIT_S).operator.partitioned_proxies().fetch()
+        except Rejected as error:
+            if error.status != 404:
+                raise
+            raise CliError(f"{self.node} runs an older release. First: lictor cluster restart {self.node}") from None
+
+    def running_instances(self) -> list[str]:
+        """Return the declared instances and gateways whose proxies run."""
+        instances = (item for item in self.workloads if item.role != PROXY)
+        return [item.name for item in instances if self.cluster.state(item.proxy or item.name) == RUNNING]
+
+
+def _is_supervised(row: AgentServiceRow, declared: dict[str, Workload]) -> bool:
+    """Whether the supervisor has started the process behind a registration."""
+    if row.get("Kind"):
+        return ((row.get("Proxy") or {}).get("DestinationServiceID") or row["ID"]) in declared
+    return row["ID"] in declared and bool(declared[row["ID"]].command)
+
+
+def _hosts(clusters: Sequence[Supervisor]) -> list[Host]:
+    return [Host(cluster, node) for cluster in clusters for node in cluster.names]
+
+
+def unenforced(clusters: Sequence[Supervisor]) -> Iterator[str]:
+    """Yield each instance whose calls a partition of hosts would not stop, with the reason."""
+    for host in _hosts(clusters):
+        if host.cluster.state(host.node) == RUNNING:
+            yield from (
+                f"{row['Instance']} on {host.node}: {row['Problem']}" for row in host.proxies() if row["Problem"]
+            )
+
+
+def require_enforceable(clusters: Sequence[Supervisor]) -> None:
+    """Raise UserFacingError unless every proxy can get a partition of hosts, and enforce it."""
+    problems = list(unenforced(clusters))
+    for host in _hosts(clusters):
+        if (state := host.cluster.state(host.node)) != RUNNING:
+            problems += (f"{name} on {host.node}: its agent is {state}" for name in host.running_instances())
+    if problems:
+        advice = "Stop them, or give them a running agent and the built-in proxy. Or use kill -host or pause -host"
+        raise CliError(
+            "\n  ".join(["nothing was partitioned, because these would keep calling:", *problems]) + f"\n{advice}"
+        )
+
+
+def wait_for_proxies(clusters: Sequence[Supervisor]) -> None:
+    """Wait until the running proxies have applied the start or the end of a partition. Raises UserFacingError."""
+    for host in _hosts(clusters):
+        for _ in polls(READY_TIMEOUT_S, _POLL_S, what=f"the proxies on {host.node}"):
+            if not (pending := _unconfirmed(host)):
+                break
+        else:
+            raise CliError(f"{', '.join(pending)} did not confirm the change. See: lictor cluster status")
+
+
+def _unconfirmed(host: Host) -> list[str]:
+    if host.cluster.state(host.node) != RUNNING:
+        return []
+    rows = {row["Instance"]: row for row in host.proxies()}
+    late = [name for name, row in rows.items() if not (row["IsCurrent"] or row["Problem"] or _is_paused(row["Pid"]))]
+    disconnected = [name for name in host.running_instances() if name not in rows]
+    return late + disconnected
+
+
+def _is_paused(pid: int) -> bool:
+    stat = process_stat(pid)
+    return stat is not None and stat[0] in "Tt"
