@@ -53,7 +53,7 @@ async def run_probes(
     if results is None:
         results = await _probe_from_agent(backend, leaves, request, targets, probes.upstreams_of(request.instance))
     outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
-    return tuple(older.completed_probe(outcomes.get(callee, GONE)) for callee in callees)
+    return older.completed_probes(request, [outcomes.get(callee, GONE) for callee in callees])
 
 
 async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:

@@ -55,16 +55,16 @@ def cause_of(decision: Decision | None, port: str = "") -> RefusalCause:
     return RefusalCause(port=port or UNSET, kind=kind)
 
 
-def peer_cause_of(decision: Decision) -> str:
-    """Return the value of the `PeerCause` that the caller gets with a denial."""
+def peer_cause_of(decision: Decision, source: str, destination: str) -> str:
+    """Return the value of the `PeerCause` that the caller gets with a denial between these services."""
     intention = decision.intention
     if intention is None or intention.action != DENY:
         return PeerCause.OTHER_DENIAL.value
     if intention.ports:
         return PeerCause.PORTS.value
-    has_wildcard = WILDCARD in (intention.source_name, intention.destination_name)
+    names_pair = (intention.source_name, intention.destination_name) == (source, destination)
     names_instance = intention.source_service or intention.destination_service
-    if has_wildcard or names_instance or intention.source_peer or intention.permissions:
+    if not names_pair or names_instance or intention.source_peer or intention.permissions:
         return PeerCause.OTHER_DENIAL.value
     return PeerCause.EXACT_INTENTION.value
 

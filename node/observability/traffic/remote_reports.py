@@ -16,7 +16,7 @@ from raftstate.model.wire import to_msgpack
 async def probe_results(backend: Reads, request: AgentProbeRequest) -> tuple[ProbeResult, ...]:
     """Have another agent run probes. Raises NodeError."""
     reply = msgspec.convert(await call_operator(backend, Probe(to_msgpack(request))), AgentProbeReply)
-    return tuple(map(older.completed_probe, reply.results))
+    return older.completed_probes(request, reply.results)
 
 
 async def federation_status(backend: Reads) -> FederationStatus:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from node.backend.protocol.reports import AgentProbeRequest
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Verdict
 from node.observability.traffic import older
@@ -70,7 +71,8 @@ def test_one_stopped_member_is_not_an_outage_of_its_service() -> None:
     ],
 )
 def test_the_advice_for_a_port_in_another_datacenter_opens_no_other(error: str, advice: str) -> None:
-    probe = older.completed_probe(ProbeResult("denied", error, "10.0.0.2:20000"))
+    request = AgentProbeRequest("n1", "web", "web-1", (("far", "n2", "far-1"),))
+    (probe,) = older.completed_probes(request, [ProbeResult("denied", error, "10.0.0.2:20000")])
     far = InstanceStatus("far-1", "n2", cluster="dc2", probe=probe)
     assert advice in explain(Path("web", "far@dc2", callers=(WEB,), callees=(far,), requested_port="http")).remedy
 

@@ -9,6 +9,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from node.backend.protocol.reports import AgentProbeRequest
 from node.observability.diagnosis import why
 from node.observability.diagnosis.catalog import calls as codes
 from node.observability.diagnosis.path import Path
@@ -18,9 +19,10 @@ from proxy.identity import contexts
 from proxy.mux import ALPN_SMALL_WINDOWS, frames
 from raftstate.model.proxy.request_tests import RESET, ConnectionFault, RequestTests
 from raftstate.model.rows.intention import Intention, as_stored
+from raftstate.model.values.clusters import service_key
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.findings import API, WEB
-from tests.support.sidecars.agentless import Mesh, deny
+from tests.support.sidecars.agentless import Mesh, allow, deny
 from tests.ui import meshes
 
 REWORDINGS = (
@@ -33,6 +35,8 @@ ONLY_ADMIN = as_stored(Intention("web", "backend", action="allow", ports=("admin
 DENIALS = (
     ((), codes.CALLS_DENIED, "lictor intentions create -datacenter dc2 web backend"),
     ((deny("*", "backend"),), codes.CALLS_DENIED, "lictor intentions create -datacenter dc2 web backend"),
+    ((allow("*", "*"), deny("Web", "backend")), codes.CALLS_DENIED, "create -datacenter dc2 web backend"),
+    ((allow("*", "*"), deny("web", "Backend")), codes.CALLS_DENIED, "create -datacenter dc2 web backend"),
     ((deny("web", "backend"),), codes.CALLS_DENIED_BY_RULE, "create -replace -datacenter dc2 web backend"),
     ((ONLY_ADMIN,), codes.CALLS_DENIED_BY_RULE, "change the Ports"),
 )
@@ -56,7 +60,9 @@ def pair_finding(refusal, cause):
 
 
 def probe_remedy(probe):
-    callee = replace(API, cluster="dc2", service="backend", probe=older.completed_probe(probe))
+    request = AgentProbeRequest("n1", "web", "web-1", ((service_key("backend/http", "dc2"), "n2", "backend-1"),))
+    (probe,) = older.completed_probes(request, [probe])
+    callee = replace(API, cluster="dc2", service="backend", probe=probe)
     return why.explain(diagnose(), Path("web", "backend@dc2", callers=(WEB,), callees=(callee,))).reason.remedy
 
 
