@@ -262,3 +262,10 @@ def running(command: Sequence[str], **more: Any) -> Iterator[subprocess.Popen[by
 def a_free_port() -> int:
     """Return a port that was free a moment ago."""
     return free_ports(24000, 1)[0]
+
+
+def is_running(pid: str) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False

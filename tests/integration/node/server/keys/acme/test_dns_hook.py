@@ -18,6 +18,7 @@ from node.server.keys.acme.schedule import OrderError
 from proxy.identity.ingress_tls import names_of
 from raftstate.entries.kinds.acme_certificate import DNS_01, AcmeEntry
 from raftstate.model.rows.acme import AcmeChallenge
+from tests.support.nodes.processes import is_running
 from tests.support.promises import eventually
 from tests.support.trust.pebble import local_dns, local_pebble
 
@@ -27,13 +28,6 @@ def hook(folder: Path, script: str) -> str:
     path.write_text(f'#!/bin/sh\ncd "{folder}"\n{script}\n')
     path.chmod(0o700)
     return str(path)
-
-
-def is_running(pid: str) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 async def test_arguments_are_passed_without_a_shell(tmp_path: Path) -> None:

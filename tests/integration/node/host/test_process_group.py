@@ -1,0 +1,37 @@
+"""A program that is cancelled leaves no children, however early that happens."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+
+import pytest
+
+from node.host.process_group import run_in_group
+from tests.support.nodes.processes import is_running
+from tests.support.promises import eventually, wait_until
+
+
+async def test_a_cancellation_during_the_start_kills_the_children(tmp_path, monkeypatch):
+    pid_file = tmp_path / "pid"
+
+    class SlowStart(subprocess.Popen):
+        """On a busy machine, the program can get this far before the event loop runs again."""
+
+        def __init__(self, *args, **options):
+            super().__init__(*args, **options)
+            monkeypatch.undo()
+            wait_until(pid_file.exists)
+            task.cancel()
+
+    monkeypatch.setattr(subprocess, "Popen", SlowStart)
+    script = 'cd "$0"; sleep 600 & echo $! > new; mv new pid; wait'
+    task = asyncio.create_task(run_in_group(["sh", "-c", script, str(tmp_path)], 600))
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    await eventually(lambda: not is_running(pid_file.read_text().strip()))
+
+
+async def test_a_program_that_cannot_start_raises(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        await run_in_group([str(tmp_path / "missing")], 600)
