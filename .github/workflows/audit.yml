@@ -32,6 +32,7 @@ jobs:
         machine: [x86_64, aarch64]
     runs-on: ubuntu-24.04
     timeout-minutes: 5
+    continue-on-error: ${{ matrix.machine == 'aarch64' }} # a release then has no packages for Arm
     steps:
       - uses: actions/checkout@v5
         with:

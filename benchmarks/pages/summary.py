@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -124,7 +125,33 @@ def figure(result: Result, row: str, column: str) -> float:
         raise MissingFigure(f"its result has no figure for {column!r} in {row!r}") from None
 
 
-def readme_sentences(published: Results) -> list[str]:
+class Sentence(NamedTuple):
+    """A headline figure."""
+
+    title: str
+    text: str
+    result: Result
+
+    def __str__(self) -> str:
+        return f"**{self.title}.** {self.text}"
+
+    @property
+    def origin(self) -> str:
+        machine = ", on a busy machine" if self.result.was_busy else ""
+        return f"on release {self.result.release}{machine}"
+
+    def with_origin(self) -> str:
+        return f"{self} Measured {self.origin}."
+
+
+def origins(sentences: list[Sentence]) -> str:
+    """Name the release of most figures once, and then the exceptions."""
+    usual = statistics.mode(sentence.origin for sentence in sentences)
+    exceptions = (sentence for sentence in sentences if sentence.origin != usual)
+    return " ".join([f"Measured {usual}.", *(f"*{one.title}* was measured {one.origin}." for one in exceptions)])
+
+
+def readme_sentences(published: Results) -> list[Sentence]:
     """Return three chosen figures, and the worst results of two benchmarks."""
     ranked = _ranked([*PROXIES, *SERVERS], published)
     worst = ranked[-1]
@@ -140,8 +167,8 @@ def readme_sentences(published: Results) -> list[str]:
 
 def page_sentences(published: Results) -> list[str]:
     """Return the README's sentences, and those on balancing and scale."""
-    *chosen, weak, worst = readme_sentences(published)
-    return [*chosen, _balancing(published["bad_instances"]), _scale(published["scale"]), weak, worst]
+    *chosen, weak, worst = (sentence.with_origin() for sentence in readme_sentences(published))
+    return [*chosen, _balancing(published["bad_instances"]).with_origin(), _scale(published["scale"]), weak, worst]
 
 
 def precision(published: Results) -> str:
@@ -150,22 +177,22 @@ def precision(published: Results) -> str:
     return f"The widest interval of these {len(HEADLINES)} rows is ±{widest:.1%}."
 
 
-def _proxy_cpu(published: Results) -> str:
+def _proxy_cpu(published: Results) -> Sentence:
     result = published[HTTP.benchmark]
     text = (
         f"Against two proxies of {_peer(result, HTTP.peer)} with mTLS, two sidecars "
         f"{_cpu(HTTP.ratio(published))} for typical HTTP requests. "
         f"For large requests, they {_cpu(LARGE_HTTP.ratio(published))}."
     )
-    return _sentence("Proxies", text, result)
+    return Sentence("Proxies", text, result)
 
 
-def _failover(result: Result) -> str:
+def _failover(result: Result) -> Sentence:
     pause_s = number(figure(result, "kill, s", "Lictor"))
-    return _sentence("Failover", f"When the leader is killed, writes resume after {pause_s} s.", result)
+    return Sentence("Failover", f"When the leader is killed, writes resume after {pause_s} s.", result)
 
 
-def _everyday(published: Results) -> str:
+def _everyday(published: Results) -> Sentence:
     result = published[MIX.benchmark]
     ratios = [MIX._replace(row=row).ratio(published) for row in result.figures]
     text = (
@@ -173,10 +200,10 @@ def _everyday(published: Results) -> str:
         f"everyday requests. For the best kind of request, they {_cpu(min(ratios))}. "
         f"For the worst, they {_cpu(max(ratios))}."
     )
-    return _sentence("Writes and reads", text, result)
+    return Sentence("Writes and reads", text, result)
 
 
-def _balancing(result: Result) -> str:
+def _balancing(result: Result) -> Sentence:
     ours, least, turns = (
         number(figure(result, "one_slow, %", path)) for path in ("lictor", "least-request", "envoy")
     )
@@ -184,7 +211,7 @@ def _balancing(result: Result) -> str:
         f"If one of two instances is slow, {ours}% of the calls through sidecars are slow. With "
         f"{_peer(result, 'Envoy')}, {least}% are slow with least request, and {turns}% with round robin."
     )
-    return _sentence("Load balancing", text, result)
+    return Sentence("Load balancing", text, result)
 
 
 def _scale(result: Result) -> str:
@@ -195,23 +222,18 @@ def _scale(result: Result) -> str:
         f"A change reaches all agents in {change} s."
     )
     prediction = f"The prediction for {more_agents} agents, which nobody has run, is {more_cpu}% of a core."
-    return f"{_sentence('Scale', text, result)} {prediction}"
+    return f"{Sentence('Scale', text, result).with_origin()} {prediction}"
 
 
-def _loss(title: str, one: Comparison, published: Results) -> str:
+def _loss(title: str, one: Comparison, published: Results) -> Sentence:
     result = published[one.benchmark]
     peer = _peer(result, one.peer)
     ours, theirs = map(number, one.values(published))
     text = one.sentence.format(ours=ours, theirs=theirs, peer=peer, ratio=one.text(published))
     if text and one.advantage(published) != 1:
-        return _sentence(title, text, result)
+        return Sentence(title, text, result)
     base = f"where {peer} is 1" if one.measure else f"with {peer}"
-    return _sentence(title, f"{one.label}: {one.text(published)}, {base}.", result)
-
-
-def _sentence(title: str, text: str, result: Result) -> str:
-    machine = ", on a busy machine" if result.was_busy else ""
-    return f"**{title}.** {text} Measured on release {result.release}{machine}."
+    return Sentence(title, f"{one.label}: {one.text(published)}, {base}.", result)
 
 
 def _cpu(ratio: Ratio) -> str:

@@ -35,6 +35,7 @@ _API = "python -m tests.support.consul.differential"
 _PROXIES = "python -m tests.support.proxy_comparison"
 PARTS = (
     Part("quick", command="pytest"),
+    Part("quick-busy", command="bash .ci/busy.sh"),
     Part("merge", command="pytest --tier merge -m 'not smoke'"),
     Part("newest-python", command="bash .ci/newest-python.sh"),
     Part("oldest-dependencies", command="bash .ci/oldest-dependencies.sh"),

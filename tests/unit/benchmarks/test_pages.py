@@ -38,7 +38,7 @@ def ratio(column: str, value: float) -> dict[str, float]:
 
 
 def readme_with(name: str, figures: Figures) -> list[str]:
-    return summary.readme_sentences(published_with(name, figures))
+    return [sentence.with_origin() for sentence in summary.readme_sentences(published_with(name, figures))]
 
 
 @pytest.mark.parametrize(

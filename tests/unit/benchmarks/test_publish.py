@@ -61,7 +61,8 @@ def test_a_run_replaces_its_result_and_the_documents(checkout: Checkout) -> None
     assert (result.release, result.commit) == (LICTOR_VERSION, "abc")
     assert result.commands == [f"python -m benchmarks.fake {fault}" for fault in FAULTS]
     readme, page, _ = checkout.files()
-    assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in readme
+    assert "writes resume after 7.25 s." in readme
+    assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in " ".join(page.split())
     assert "| partitioned | 7.25 |" in page
 
 
@@ -69,7 +70,8 @@ def test_a_result_says_that_the_machine_was_busy(checkout: Checkout, monkeypatch
     monkeypatch.setattr(running, "busy_cores", lambda: 1.25 if len(checkout.ran) == 1 else 0.0)
     checkout.publish()
     readme, page, _ = (" ".join(text.split()) for text in checkout.files())
-    assert f"7.25 s. Measured on release {LICTOR_VERSION}, on a busy machine." in readme
+    assert f"*Failover* was measured on release {LICTOR_VERSION}, on a busy machine." in readme
+    assert readme.count("Measured on release") == 1
     assert "other programs used 1.25 cores" in page
 
 
