@@ -19,6 +19,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.node }} was expelled, or another host has taken over its name, so the cluster continues without it", action: "lictor status shows the details; on {{ $labels.node }}: systemctl disable --now lictor-agent; or, to join as a new host with a new token: lictor setup join -rejoin -token-file FILE"}
+      - alert: LictorFindingNodeRefusesCluster
+        expr: 'lictor_finding{code="node-refuses-cluster", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.node }} reaches <servers>, but their cluster <objection>. {{ $labels.node }} keeps its last state, and its writes fail", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; see docs/tasks/wrong-servers.md"}
+      - alert: LictorFindingHostsRefuseCluster
+        expr: 'lictor_finding{code="hosts-refuse-cluster", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "these hosts refuse this cluster, which lacks their data or was replaced by a recovery: <nodes>. They keep their last state", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; see docs/tasks/wrong-servers.md"}
       - alert: LictorFindingNodeCutOff
         expr: 'lictor_finding{code="node-cut-off", severity="problem"}'
         for: 1m
@@ -48,7 +58,7 @@ groups:
         expr: 'lictor_finding{code="two-leaders", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "there are two leaders: <leader>, and {{ $labels.node }} at <address>, which has formed another cluster. Each accepts writes that the other does not have", action: "lictor status shows the details; save a snapshot of each, and choose the cluster to keep. Stop each server of the other one, and add it again with an empty disk: see docs/tasks/operations.md"}
+        annotations: {summary: "there are two leaders: <leader>, and {{ $labels.node }} at <address>, which has formed another cluster. Each accepts writes that the other does not have", action: "lictor status shows the details; save a snapshot of each, and choose the cluster to keep. Stop each server of the other one, and add it again with an empty disk: see docs/tasks/operations.md. If you keep the older cluster, also run there: lictor operator raft take-hosts"}
       - alert: LictorFindingServerInOtherCluster
         expr: 'lictor_finding{code="server-in-other-cluster", severity="problem"}'
         for: 1m

@@ -48,6 +48,10 @@ TESTS = {
     "Running agents and proxies follow a recovered cluster": (
         f"{CLUSTER}::test_everything_follows_the_cluster_after_an_outage",
     ),
+    "A host follows only its own cluster, or one that was recovered from it": (
+        "tests/e2e/servers/test_wrong_servers.py::test_a_host_refuses_empty_servers_until_they_take_it",
+        "tests/e2e/servers/test_wrong_servers.py::test_a_host_does_not_return_to_an_abandoned_majority",
+    ),
     "A restart takes no proxy back in time": (
         f"{CACHE}::test_a_running_sidecar_gets_nothing_older_than_the_files",
         f"{LAG}::test_a_starting_server_serves_the_leaders_state_until_it_has_caught_up",

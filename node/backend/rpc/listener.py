@@ -313,7 +313,8 @@ class Listener:
         pending.cluster_id = cluster_offered(protocols)
         if cause := self._other_cluster(pending):
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
-            self._reject(pending, cause)
+            pending.sock.close()
+            self._log_rejection(pending.address, cause, recurring=True)
             return
         if self._link_endpoint is not None and (origin := link_origin(protocols)):
             try:

@@ -36,6 +36,7 @@ from node.observability.diagnosis.rules import (  # noqa: F401 - they register
     gateways,
     instances,
     jobs,
+    lineage,
     load,
     names,
     ports,
