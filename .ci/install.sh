@@ -137,7 +137,7 @@ END
 # Runs a command exactly as the README has it, with the Python in that directory.
 run_readme_command() {
     local commands
-    mapfile -t commands < <(sed -nE 's/^    (packaging\/install.* && .*)/\1/p' README.md)
+    mapfile -t commands < <(sed -nE 's/^    (packaging\/install.*)/\1/p' README.md)
     [ "${#commands[@]}" = 2 ] || fail "README.md no longer has its two commands"
     echo "\$ ${commands[$1 - 1]}"
     PATH=$2:$PATH bash -euo pipefail -c "${commands[$1 - 1]}"

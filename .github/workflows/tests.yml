@@ -34,7 +34,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
           check-latest: true
-      - run: packaging/install && .venv/bin/lictor demo
+      - run: packaging/install --demo
       - run: packaging/install --tests && .venv/bin/pytest
 
   arm-packages:

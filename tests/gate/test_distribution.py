@@ -27,9 +27,20 @@ def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkey
 
 
 def test_the_workflow_runs_the_readmes_commands() -> None:
-    commands = re.findall(r"^    (packaging/install.* && .*)", (ROOT / "README.md").read_text(), re.MULTILINE)
+    commands = re.findall(r"^    (packaging/install.*)", (ROOT / "README.md").read_text(), re.MULTILINE)
     workflow = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())
     assert [step["run"] for step in workflow["jobs"]["readme"]["steps"] if "run" in step] == commands
+
+
+def test_the_readme_shows_the_example_test() -> None:
+    (shown,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    assert (ROOT / "examples/test_failover.py").read_text().endswith(shown)
+
+
+def test_a_release_has_a_wheel_for_each_supported_python() -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+    supported = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())
+    assert workflow["jobs"]["wheels"]["strategy"]["matrix"]["python"] == supported
 
 
 @pytest.mark.parametrize(

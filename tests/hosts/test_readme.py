@@ -19,11 +19,9 @@ GOES_ON = re.compile(r"lictor connect|(go run|python3) .*echo.server")
 SAID = "Client received: "
 
 
-def typed(language: str, section: str = "Step by step") -> list[str]:
-    """Return the lines of one form of the walkthrough; where it has two ways, that of a language."""
-    walkthrough = (ROOT / "README.md").read_text().partition("\n## Walkthrough\n")[2].partition("\n## ")[0]
-    intro, *sections = walkthrough.split("\n### ")
-    text = intro + next(part for part in sections if part.startswith(section))
+def typed(language: str, page: str = "README.md", section: str = "Walkthrough") -> list[str]:
+    """Return the lines of a section; where it has two ways, that of a language."""
+    text = (ROOT / page).read_text().partition(f"\n## {section}\n")[2].partition("\n## ")[0]
     lines = []
     for line in re.findall(r"^    (\S.*)$", text, re.MULTILINE):
         first, _, comment = line.partition("  #")
@@ -86,8 +84,7 @@ def test_the_walkthrough_works_as_it_is_written(terminals: Terminals, language: 
                 wait_until(lambda: terminals.type("curl -s http://localhost:8080/").returncode == 0)
         else:
             done = terminals.type(line)
-            wanted = 1 if line == "lictor cluster status" else 0  # it tells of the leader that was killed
-            assert done.returncode == wanted, (line, done)
+            assert done.returncode == 0, (line, done)
             refused = True if "delete" in line or "revoke" in line else False if refused is not None else None
             if refused is not None and "down" not in line:
                 wait_until(lambda refused=refused: (terminals.type(call).returncode != 0) is refused)
@@ -99,8 +96,8 @@ def test_the_one_terminal_form_works_as_it_is_written(terminals: Terminals) -> N
     examples = terminals.host.directory / "examples"
     examples.unlink()
     shutil.copytree(ROOT / "examples", examples)  # the cluster keeps its data beside its file
-    export, up, call, kill, down = typed("python", "Failover in one terminal")
-    terminals.exports = f"{export}; "
+    up, call, kill, down = typed("python", "docs/tasks/local-cluster.md", "Try the example")
+    terminals.exports = f"{typed('python')[0]}; "
     started = terminals.type(up)
     assert started.returncode == 0, started
     assert terminals.type(call).stdout.startswith(SAID)

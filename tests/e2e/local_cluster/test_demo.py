@@ -74,7 +74,7 @@ def plain_users_home() -> Iterator[Path]:
 @pytest.mark.external
 @pytest.mark.timeout(1100)
 def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_home: Path) -> None:
-    command = next(line.strip() for line in (ROOT / "README.md").read_text().splitlines() if "lictor demo" in line)
+    command = next(line.strip() for line in (ROOT / "README.md").read_text().splitlines() if "--demo" in line)
     assert command.startswith("packaging/install"), command
     clone = plain_users_home / "clone"
     subprocess.run(["git", "clone", "-q", "--no-hardlinks", str(ROOT), str(clone)], check=True)
@@ -112,6 +112,7 @@ def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_ho
     for measured in ("calls denied after", "next write acknowledged after", "calls succeed after"):
         assert re.search(rf"{measured} +\d", done.stdout), done.stdout
     _assert_nothing_alarming_or_false(done.stdout[done.stdout.index("1. Start a cluster") :])
+    assert (clone / ".venv/bin/lictor").exists()
     assert _left_behind(str(plain_users_home)) == []
 
 

@@ -45,12 +45,11 @@ def assert_passes(project: Path, text: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_readmes_test_finds_the_retry_bug(tmp_path):
-    readme = (ROOT / "README.md").read_text()
-    (text,) = re.findall(r"```python\n(def test.*?)```", readme, re.DOTALL)
-    assert text == (ORDERS / "test_orders.py").read_text()
-    assert text in (ROOT / "docs/tasks/explore-faults.md").read_text()
-    (result,) = re.findall(r"\d+ of \d+ runs failed: .*", readme)
+def test_the_manuals_test_finds_the_retry_bug(tmp_path):
+    page = (ROOT / "docs/tasks/explore-faults.md").read_text()
+    text = (ORDERS / "test_orders.py").read_text()
+    assert text in page
+    result = re.findall(r"\d+ of \d+ runs failed: .*", page)[0]
     report = run_pytest(tmp_path, text, ORDERS).stdout
     assert f"_\n{result}\n" in report, report
     shown = re.search(rf"    {result}\n(.*?Logs:\n)", (ROOT / "docs/tasks/explore-faults.md").read_text(), re.DOTALL)[
