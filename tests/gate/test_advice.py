@@ -39,6 +39,8 @@ IN_OTHER_FILES = {
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/local_cluster/test_cluster_from_file.py",
     Advice("cluster._START_LOCAL", "cluster heal"): "tests/e2e/local_cluster/test_any_node.py",
+    Advice("cluster.QUORUM_LOST", "cluster up"): "tests/e2e/local_cluster/test_resizing.py",
+    Advice("cluster.QUORUM_LOST", "cluster status"): "tests/e2e/local_cluster/test_resizing.py",
     Advice("calls._BLACKHOLED", "cluster heal"): "tests/e2e/local_cluster/test_any_node.py",
     Advice("calls._BLACKHOLED", "config delete"): "tests/e2e/local_cluster/test_any_node.py",
     Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/trust/test_future_root.py",

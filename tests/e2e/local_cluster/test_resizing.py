@@ -13,6 +13,7 @@ from cli.local.cluster.layout import Plan
 from node.host.installation import LICTOR
 from tests.support.nodes.project import project_in
 from tests.support.ports import cluster_offset
+from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -32,6 +33,14 @@ def members(project):
     return [line.split()[0] for line in project.run("members -http-addr server-1").stdout.splitlines()[1:]]
 
 
+def await_remedy(project, command):
+    wait_until(
+        lambda: re.search(
+            f"To fix it: .*: {command}$", project.run("status -http-addr server-1", code=None).stdout, re.M
+        )
+    )
+
+
 def test_flags_resize_a_cluster_and_keep_its_data(project):
     project.run(f"cluster up -servers 1 -clients 1 -port-offset {cluster_offset(3, 1)}")
     project.run("kv put -http-addr client-1 color blue")
@@ -47,12 +56,19 @@ def test_flags_resize_a_cluster_and_keep_its_data(project):
 
     project.run("cluster kill follower follower")
     before = (project.directory / "lictor-data/cluster.toml").read_text()
-    assert "1. lictor cluster start server-" in project.run("cluster up -servers 1", 1).stderr
+    assert "1. lictor cluster start server-" in project.run("cluster up -servers 1", code=1).stderr
     assert (project.directory / "lictor-data/cluster.toml").read_text() == before
-    failed = project.run("kv get -http-addr client-1 -wait 1s color", 4).stderr
+    failed = project.run("kv get -http-addr client-1 -wait 1s color", code=4).stderr
     assert "add -stale" in failed
     assert "election" not in failed
     project.run("cluster start follower follower")
+
+    project.run("cluster pause server-2 server-3")
+    await_remedy(project, "lictor cluster status")
+    assert "lictor cluster resume server-2 server-3" in project.run("cluster", "status").stderr
+    project.run("cluster kill server-2 server-3")
+    await_remedy(project, "lictor cluster up")
+    project.run("cluster", "up")
 
     project.run("cluster up -servers 1 -clients 0")
     assert voters(project) == members(project) == ["server-1"]
@@ -74,7 +90,7 @@ def test_a_server_that_is_deleted_from_the_file_stays_until_that_is_applied(proj
     write(3, 2)
     project.run("cluster up -config cluster.toml")
     file.write_text(file.read_text().replace("server-3", "other"))
-    assert "both add and remove servers" in project.run("cluster up -config cluster.toml", 1).stderr
+    assert "both add and remove servers" in project.run("cluster up -config cluster.toml", code=1).stderr
 
     write(1, 1)
     project.run("cluster down")
@@ -108,11 +124,11 @@ def test_another_cluster_is_named_and_a_deleted_one_is_stopped(project, tmp_path
         other.run(up)
         owner = f"server-1 of the cluster in {other.directory / 'lictor-data'}"
         assert owner in project.run("kv put -http-addr server-1 color red").stderr
-        assert owner in project.run("cluster up", 1).stderr
+        assert owner in project.run("cluster up", code=1).stderr
 
         shutil.rmtree(other.directory / "lictor-data")
-        assert "was deleted, but its cluster still runs: server-1" in other.run("cluster status", 1).stderr
-        assert "Stop it: lictor cluster down" in other.run(up, 1).stderr
+        assert "was deleted, but its cluster still runs: server-1" in other.run("cluster status", code=1).stderr
+        assert "Stop it: lictor cluster down" in other.run(up, code=1).stderr
         other.run("cluster down")
     project.run("cluster up")
 

@@ -17,9 +17,9 @@ class Project:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def run(self, command: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
+    def run(self, *command: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
-            [*LICTOR, *command.split()], cwd=self.directory, capture_output=True, text=True, check=False
+            [*LICTOR, *" ".join(command).split()], cwd=self.directory, capture_output=True, text=True, check=False
         )
         assert code in (None, done.returncode), done.stdout + done.stderr
         return done
@@ -38,7 +38,7 @@ class Project:
             os.close(writing)
 
     def status(self) -> dict[str, Any]:
-        return {row["name"]: row for row in json.loads(self.run("cluster status -json", None).stdout)}
+        return {row["name"]: row for row in json.loads(self.run("cluster status -json", code=None).stdout)}
 
 
 @contextmanager
@@ -49,4 +49,4 @@ def project_in(directory: Path) -> Iterator[Project]:
     try:
         yield project
     finally:
-        project.run("cluster down", None)
+        project.run("cluster down", code=None)
