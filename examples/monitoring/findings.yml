@@ -89,6 +89,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output>. Its sidecars may still run with their last intentions: later changes have not reached them<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+      - alert: LictorFindingAgentAwaited
+        expr: 'lictor_finding{code="agent-awaited", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the agent on {{ $labels.node }} has not reported since the cluster was rebuilt. Its services stay in DNS for <duration> after that", action: "lictor status shows the details; if the servers have new addresses, run on {{ $labels.node }}: lictor setup join -join ADDRESS, or without `lictor setup`: lictor join ADDRESS; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingClockSkew
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m

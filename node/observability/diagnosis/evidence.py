@@ -138,6 +138,8 @@ class Evidence:
     load: Load = field(default_factory=Load)
     checks: Sequence[Check] = ()
     """The critical checks and the node warnings."""
+    awaited_agents: Sequence[str] = ()
+    """The nodes that still pass, although they have not reported to the rebuilt cluster."""
     services: frozenset[str] = frozenset()
     """The names in the catalog."""
     instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)

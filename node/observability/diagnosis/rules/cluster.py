@@ -23,7 +23,7 @@ from node.observability.diagnosis.rules import EXPIRY_WARNING_S, duration, one_l
 from node.observability.diagnosis.rules.down_reports import as_reported
 from node.observability.liveness.verdict import NodeState
 from raftstate.model.rows import peering
-from raftstate.model.rows.catalog import NODE_WARNING, SERF_HEALTH
+from raftstate.model.rows.catalog import AWAITED_S, NODE_WARNING, SERF_HEALTH
 from raftstate.model.rows.cluster_keys import DONE
 from raftstate.model.rows.migration import Phase
 from raftstate.model.values import pods
@@ -130,6 +130,7 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             yield codes.AGENT_DOWN(
                 output=one_line(check.output).rstrip("."), **as_reported(evidence, node, agent_case)
             )
+    yield from (codes.AGENT_AWAITED(node=node, duration=duration(AWAITED_S)) for node in evidence.awaited_agents)
     yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
+from raftstate.model.rows.catalog import AWAITED_OUTPUT
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node, SigningBackend, TestCa, serving
 from tests.support.api.sidecar_check import SIDECAR, opened
@@ -57,6 +58,15 @@ async def test_the_inventory_is_still_available_without_a_quorum(tmp_path: Path)
         found = await node.get("/v1/mesh/status")
         assert [one["Cause"] for one in found["Troubles"]] == ["quorum"]
         assert found["Services"] > 0
+
+
+async def test_status_names_an_agent_that_has_not_reported_since_a_rebuild(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing", "Output": AWAITED_OUTPUT}
+        await node.put("/v1/catalog/register", {"Node": "db-1", "Address": "10.0.0.7", "Check": check})
+        (problem,) = (await node.get("/v1/mesh/status"))["Troubles"]
+        assert (problem["Code"], problem["Node"]) == ("agent-awaited", "db-1")
+        assert "stay in DNS for 5 min" in problem["Text"]
 
 
 async def test_sidecar_reports_are_shown(tmp_path: Path) -> None:
