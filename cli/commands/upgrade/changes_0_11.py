@@ -9,6 +9,8 @@ from cli.commands.upgrade.rules import Rule
 RULES: tuple[Rule, ...] = (holders_of_read_only_policy, permissions_on_jwt_and_identity)
 
 NOTES: tuple[str, ...] = (
+    "An agent whose HTTP, HTTPS or DNS address is :: also listens on all IPv4 addresses, unless it names one.",
+    "A restarting agent opens its ports before it is ready, so probe it with an HTTP request instead of TCP.",
     "A DNS query for _NAME._udp gets no answer if all instances tagged udp fail, instead of the other instances.",
     "agent/checks lists a service's checks for a token with service:read, even without node:read.",
 )
