@@ -7,7 +7,10 @@ their node's sessions, and no two clients use the same key or session.
 CPU time is that of all four nodes. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
 
 A row such as ``read:1`` has its own number of clients. Concurrent requests share batches, which hides what a lone one
-costs. Each write changes a value, and the run fails unless Lictor's history records these values.
+costs. In ``read+new``, the clients connect for each request, like curl. In ``read+close``, they also send
+``Connection: close``, like urllib.
+
+Each write changes a value, and the run fails unless Lictor's history records these values.
 
 Batches keep reads on one core. Limiting a batch to six requests gave 17% more reads, but cost writes 30% more CPU.
 """
@@ -123,19 +126,22 @@ class Application:
     def side(self, stack: ExitStack, kind: str, count: int) -> turns.Side:
         """Return so many clients that repeat one kind of request. The stack closes their connections."""
         node = self.site.agents[0]
-        clients = Clients((node.host, node.port), iter(partial(self._next, kind), None), count)
+        kind, _, connecting = kind.partition("+")
+        requests = iter(partial(self._next, kind, closes=connecting == "close"), None)
+        clients = Clients((node.host, node.port), requests, count, reconnects=bool(connecting))
         stack.enter_context(closing(clients))
         each = LONE_TURN_REQUESTS if count == 1 else TURN_REQUESTS
         return turns.Meter(self.site.pids.values(), partial(clients.send, each))
 
-    def _next(self, kind: str) -> bytes:
+    def _next(self, kind: str, *, closes: bool) -> bytes:
         """Return the next request, with the headers that Consul's Go client sends."""
         self._sent += 1
         method, path, body = REQUESTS[kind](self._sent, self._sessions[self._sent % SESSIONS])
         length = "" if method == "GET" else f"Content-Length: {len(body)}\r\n"
+        close = "Connection: close\r\n" if closes else ""
         return (
             f"{method} /v1/{path} HTTP/1.1\r\nHost: 127.0.0.1:8500\r\nUser-Agent: Go-http-client/1.1\r\n{length}"
-            f"X-Consul-Token: {self._token}\r\nAccept-Encoding: gzip\r\n\r\n"
+            f"X-Consul-Token: {self._token}\r\nAccept-Encoding: gzip\r\n{close}\r\n"
         ).encode() + body
 
 
@@ -161,8 +167,8 @@ def compare(applications: dict[str, Application], row: str, options: argparse.Na
 def _rows(text: str) -> list[str]:
     rows = text.split(",")
     for row in rows:
-        if not re.fullmatch(f"({'|'.join(REQUESTS)})(:[1-9][0-9]*)?", row):
-            raise argparse.ArgumentTypeError(f"{row!r} is not KIND or KIND:CLIENTS; kinds: {', '.join(REQUESTS)}")
+        if not re.fullmatch(f"({'|'.join(REQUESTS)})([+]new|[+]close)?(:[1-9][0-9]*)?", row):
+            raise argparse.ArgumentTypeError(f"{row!r} is no row (see --help); kinds: {', '.join(REQUESTS)}")
     return rows
 
 

@@ -3,7 +3,7 @@
     python -m benchmarks.control_plane.replication [--limit 40] [--kills 8] [--loads put:64,register:64]
 
 Needs Debian's ``etcd-server``. A load names its number of clients. In ``first:64``, the clients connect again for
-each turn, and the percentile is that of their first requests.
+each turn, and the percentile is that of their first requests. In ``connect:64``, they connect for each request.
 
 With ``--busy N``, N processes for each core spin throughout, each in its own session, like other services of a host.
 With ``--access-control``, a second Lictor cluster replaces etcd, and each write to the first carries an ACL token.
@@ -40,7 +40,7 @@ from benchmarks.support.http_load import put_request, run_load
 from tests.support.ports import free_ports
 
 VALUE = os.urandom(192).hex()[:256].encode()
-LOADS = ("put:1", "follower:1", "put:16", "put:64", "first:64", "register:64")
+LOADS = ("put:1", "follower:1", "put:16", "put:64", "first:64", "register:64", "connect:64")
 TURN_REQUESTS = 10
 """For each client."""
 
@@ -385,7 +385,8 @@ def side(stack: contextlib.ExitStack, system: System, load: str) -> turns.Side:
     leader = wait_leader(system)
     member = (leader + 1) % 3 if kind == "follower" else leader
     make = system.register(member) if kind == "register" else system.put(member)
-    clients = Clients(system.address(member), map(make, itertools.count(LOADS.index(load) * 10**6)), int(count))
+    requests = map(make, itertools.count(LOADS.index(load) * 10**6))
+    clients = Clients(system.address(member), requests, int(count), reconnects=kind == "connect")
     stack.callback(clients.close)
     if kind != "first":
         return turns.Meter(system.pids(), functools.partial(clients.send, TURN_REQUESTS))

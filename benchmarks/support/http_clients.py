@@ -1,4 +1,4 @@
-"""HTTP/1.1 clients that keep their connections between the turns of a comparison."""
+"""HTTP/1.1 clients that keep their connections between the turns of a comparison, or connect for each request."""
 
 from __future__ import annotations
 
@@ -49,8 +49,16 @@ class Clients:
     """So many clients, each of which sends its next request when it has a response. They connect on first use."""
 
     def __init__(
-        self, address: tuple[str, int], requests: Iterator[bytes], count: int, tls: ssl.SSLContext | None = None
+        self,
+        address: tuple[str, int],
+        requests: Iterator[bytes],
+        count: int,
+        tls: ssl.SSLContext | None = None,
+        *,
+        reconnects: bool = False,
     ) -> None:
+        """``reconnects``: whether each request has a connection of its own."""
+        self._reconnects = reconnects
         self.first_latencies_s: list[float] = []
         """Of the last turn's requests that were the first on their connections."""
         self._connect: Callable[[], _Connection] = lambda: _Connection(address, tls)
@@ -76,7 +84,12 @@ class Clients:
                     latencies_s.append(time.perf_counter() - connection.sent_at)
                     if connection.responses == 1:
                         self.first_latencies_s.append(latencies_s[-1])
-                    if len(latencies_s) + self._count <= total:
+                    has_more = len(latencies_s) + self._count <= total
+                    if self._reconnects:
+                        self._connections.pop(fd).socket.close()
+                        if has_more:
+                            self._begin(self._connect(), poller)
+                    elif has_more:
                         connection.send(next(self._requests))
                     else:
                         poller.unregister(fd)
@@ -85,10 +98,12 @@ class Clients:
     def _start(self, poller: select.epoll) -> None:
         idle = list(self._connections.values())
         for _ in range(self._count):
-            connection = idle.pop() if idle else self._connect()
-            self._connections[connection.socket.fileno()] = connection
-            poller.register(connection.socket, select.EPOLLIN)
-            connection.send(next(self._requests))
+            self._begin(idle.pop() if idle else self._connect(), poller)
+
+    def _begin(self, connection: _Connection, poller: select.epoll) -> None:
+        self._connections[connection.socket.fileno()] = connection
+        poller.register(connection.socket, select.EPOLLIN)
+        connection.send(next(self._requests))
 
     def send_and_close(self, each: int = 1) -> list[float]:
         """Like `send`, but the next turn has new connections."""
