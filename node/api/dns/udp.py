@@ -59,7 +59,8 @@ class UdpSocket:
 def reply_source(level: int, kind: int, info: bytes) -> Ancillary:
     """Turn a query's packet information into its reply's. The routing table chooses the interface."""
     if level == socket.IPPROTO_IP:
-        local, destination = info[4:8], info[8:]  # these differ for a broadcast
+        local = info[4:8]
+        destination = info[8:]  # it differs for a broadcast
         # A query that arrived before the socket reported destinations has no local address.
         return [(level, kind, _ANY_INTERFACE + (local if any(local) else destination) + destination)]
     if info[0] == 0xFF:  # a multicast address cannot be a source

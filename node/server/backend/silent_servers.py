@@ -43,7 +43,8 @@ class SilentServers:
         now = asyncio.get_running_loop().time()
         probe = self._unanswered.get(server)
         if probe is None:
-            probe = self._unanswered[server] = _Probe(now, now)
+            probe = _Probe(now, now)
+            self._unanswered[server] = probe
             self._tasks.spawn(self._await_response(server, probe))
         probe.wanted_at = now
         return now - probe.started_at >= max(timeout_s, SILENT_AFTER_S) - 0.01  # timers may fire a little early
