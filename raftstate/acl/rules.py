@@ -7,6 +7,7 @@ skipped, because a rule that silently does nothing is a security hole or a locko
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
@@ -32,6 +33,10 @@ NAMED_RESOURCES = ("agent", "event", "key", "node", "query", "service", "session
 """Resources with names: ``node "web-1" {…}``, and ``node_prefix "web-" {…}``."""
 INTENTION = "intention"
 """This resource has no block of its own. It is set in a service rule: ``service "web" { intentions = "read" }``."""
+_EMPTY_LEVEL = rf'"?\b(?:{"|".join(SINGLETON_RESOURCES)}|intentions)"?\s*[=:]\s*""'
+_LEADING_EMPTY_FIELD = re.compile(rf"{_EMPTY_LEVEL}\s*,", re.IGNORECASE)
+_EMPTY_FIELD = re.compile(rf"(?:,\s*)?{_EMPTY_LEVEL}", re.IGNORECASE)
+"""Each takes a comma with it, so that JSON stays valid."""
 
 
 class BadRules(ValueError):
@@ -73,6 +78,18 @@ def problem_of(text: str) -> str:
     return ""
 
 
+def without_empty_levels(text: str) -> str:
+    """Return rules without fields such as ``operator = ""``, which mean nothing in Consul.
+
+    They are not stored, because releases up to 0.10.0 would grant nothing to the policy's tokens. Rules that are
+    valid, or invalid for another reason, are returned unchanged.
+    """
+    if len(text) > RULES_CHARS_MAX:
+        return text
+    stripped = _EMPTY_FIELD.sub("", _LEADING_EMPTY_FIELD.sub("", text))
+    return stripped if stripped != text and problem_of(text) and not problem_of(stripped) else text
+
+
 def access_keyword(access: int) -> str:
     """Return the policy language's keyword for an access level."""
     return _KEYWORDS[access]
@@ -86,8 +103,7 @@ def _rules(text: str, *, new: bool) -> Iterator[Rule]:
         if resource in SINGLETON_RESOURCES:
             if labels or not isinstance(value, str):
                 raise BadRules(f'{resource}: write {resource} = "read", "write" or "deny"')
-            if value:  # as in Consul, an empty level is no rule
-                yield Rule(resource, "", False, _access(resource, "", value))
+            yield Rule(resource, "", False, _access(resource, "", value))
         elif kind in NAMED_RESOURCES:
             if len(labels) != 1 or not isinstance(value, list):
                 raise BadRules(f'{resource}: write {resource} "NAME" {{ policy = "read" }}')
@@ -114,7 +130,7 @@ def _named_rule(resource: str, kind: str, name: str, prefix: bool, body: list[An
         if field == "policy":
             access = _access(kind, where, value)
         else:
-            intentions = _access(INTENTION, where, value) if value else None
+            intentions = _access(INTENTION, where, value)
     if access is None and intentions is None:
         raise BadRules(f"{where}: policy is missing")
     return Rule(kind, name, prefix, access, intentions)

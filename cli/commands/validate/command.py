@@ -99,9 +99,10 @@ def _is_agent_config(path: str, text: str) -> bool:
 def _rules_problem(text: str) -> str:
     """Return why a text is not valid ACL policy rules, or "" if it is."""
     from raftstate.acl import BadRules, parse_rules
+    from raftstate.acl.rules import without_empty_levels
 
     try:
-        return "" if parse_rules(text, new=True) else "there are no rules"
+        return "" if parse_rules(without_empty_levels(text), new=True) else "there are no rules"
     except BadRules as error:
         return str(error)
 

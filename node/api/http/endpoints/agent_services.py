@@ -38,12 +38,11 @@ routes = Routes("agent services", read=FILTER, write=SERVICE_WRITE)
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services registered with this agent, by id."""
     options = read_options(request.query, request.headers)
-    rows = [
-        _service_row(ctx, service)
-        for service_id, service in sorted(ctx.local.services.items())
-        if not (service_id == SERVER_SERVICE and ctx.agent.options.is_server)
+    listed = [
+        id for id in sorted(ctx.agent.local.services) if id != SERVER_SERVICE or not ctx.agent.options.is_server
     ]
-    hidden = filtered_by_acls(len(ctx.local.services) < len(ctx.agent.local.services))
+    rows = [_service_row(ctx, ctx.local.services[id]) for id in listed if id in ctx.local.services]
+    hidden = filtered_by_acls(len(rows) < len(listed))
     return json_response({row.id: row for row in await filtered(ctx, rows, options, AgentServiceRow)}, headers=hidden)
 
 

@@ -8,20 +8,15 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from node.agent.proxy_config.mesh_gateway_paths import callers_mode, mode_in
 from node.api.http.requests.context import Context
-from node.api.http.responses.catalog import ExposeRow
-from node.api.http.responses.shapes import MergedProxy
 from node.backend.new_defaults import as_looked_up
 from node.backend.selection.proxy_mode import with_mode
-from node.backend.selection.proxy_settings import exposed_paths, exposes_checks, upstream_config
+from node.backend.selection.proxy_settings import upstream_config
 from raftstate.entries.affected import Entries
 from raftstate.entries.compiler import DEFAULTS
 from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
-from raftstate.model.rows.mesh_gateway import MeshGatewayConfig, RegisteredModes
-from raftstate.model.wire import from_fields_of
 
 Entry = Mapping[str, Any]
 Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
@@ -63,10 +58,7 @@ def _proxy(
         service_defaults,
         proxy_defaults,
     )
-    paths = exposed_paths((), service_defaults, proxy_defaults)
-    expose = ExposeRow(checks=exposes_checks(service_defaults, proxy_defaults), paths=paths)
-    mode = mode_in(service_defaults) or mode_in(proxy_defaults)
-    if registered is None and not (config or mode or expose != ExposeRow()):
+    if registered is None and not config:
         return None
 
     def upstream(item: Upstream) -> Upstream:
@@ -76,23 +68,9 @@ def _proxy(
             item, config=_with_protocol(config, protocol_of(config), defaults.get((DEFAULTS, name)), proxy_defaults)
         )
 
-    def gateway(item: Upstream) -> MeshGatewayConfig:
-        name = item.destination_name
-        peer = item.destination_peer.lower()
-        own = callers_mode(RegisteredModes(), item.label, name, peer, service_defaults, proxy_defaults)
-        return MeshGatewayConfig(own if own or peer else mode_in(defaults.get((DEFAULTS, name))))
-
     if registered is not None:
         proxy = with_mode(proxy, service_defaults, proxy_defaults)
-    return from_fields_of(
-        MergedProxy,
-        proxy,
-        config=config,
-        upstreams=tuple(map(upstream, proxy.upstreams)),
-        expose=expose,
-        mesh_gateway=MeshGatewayConfig(mode),
-        upstream_gateways=tuple(map(gateway, proxy.upstreams)),
-    )
+    return msgspec.structs.replace(proxy, config=config, upstreams=tuple(map(upstream, proxy.upstreams)))
 
 
 def _with_protocol(

@@ -31,12 +31,6 @@ def may_read(request: web.Request, resource: str, name: str) -> bool:
     return principal is None or principal.authorizer.allows(resource, name, READ)
 
 
-def may_read_all(request: web.Request, resource: str) -> bool:
-    """Whether the request's token may read every name of a resource."""
-    principal = request.get(PRINCIPAL)
-    return principal is None or principal.authorizer.allows_all(resource, READ)
-
-
 def operates_host(request: web.Request) -> bool:
     """Whether a request comes from root on this host; see `node.api.http.acl.host_operator`."""
     return PRINCIPAL in request and request[PRINCIPAL].operates_host

@@ -69,15 +69,6 @@ def node_shape(node: Node) -> NodeRow:
     )
 
 
-class MergedProxy(ServiceProxy, frozen=True):
-    """A proxy with the settings from configuration entries for which the catalog has no fields."""
-
-    expose: ExposeRow = ExposeRow()
-    mesh_gateway: MeshGatewayConfig = _NO_MODE
-    upstream_gateways: tuple[MeshGatewayConfig, ...] = ()
-    """One for each upstream."""
-
-
 def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
     """The Proxy part of a service."""
     upstreams = tuple(
@@ -91,10 +82,7 @@ def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
             for item in proxy.upstreams
         ]
     )
-    if not isinstance(proxy, MergedProxy):
-        return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_EMPTY_FIELDS)
-    pairs = zip(upstreams, proxy.upstream_gateways, strict=True)
-    return from_fields_of(ProxyRow, proxy, upstreams=tuple(replace(row, mesh_gateway=mode) for row, mode in pairs))
+    return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_EMPTY_FIELDS)
 
 
 def service_shape(row: ServiceInstance) -> ServiceRow:

@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from node.config.definitions.services_and_checks import ServiceDefinition
+from node.config.consul.agent import Definitions
+from node.config.consul.definitions import ConfiguredCheck
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.errors import Refused
 from node.processes.sidecar.app_checks import register_check
+from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.new_defaults import REPLACE_SEPARATE_CHECKS
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import eventually
@@ -76,6 +79,18 @@ async def test_a_sidecars_separate_checks_go_only_if_the_request_defines_it(
         await add_check(node, "separate", "web-sidecar-proxy")
         await node.put(REPLACE, with_sidecar if has_sidecar else WEB)
         assert await checks(node) == (own if has_sidecar else {"separate", *own})
+
+
+async def test_a_configured_check_survives_the_registration_that_it_waits_for(tmp_path: Path) -> None:
+    waiting = ConfiguredCheck(CheckDefinition(check_id="ops", name="ops", service_id="web", ttl=3600))
+    async with serving(tmp_path) as node:
+        await opt_in(node)
+        configured = ConfiguredAgent(node.agent, node.backend, None)
+        await configured.apply(Definitions(checks=(waiting,)))
+        for _ in range(2):
+            await node.put(REPLACE, WEB)
+            await eventually(lambda: "ops" in node.agent.local.checks)
+        await configured.close()
 
 
 async def test_a_separate_check_that_a_definition_took_over_stays_removed(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from node.api.http.requests.body import IndexedBody
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.acl import LinkRow, PolicyRow, RoleRow, ServiceIdentityRow, TemplatedPolicyRow, TokenRow
 from raftstate.acl import TEMPLATES, BadRules, BadTemplate, parse_rules, rules_of
+from raftstate.acl.rules import without_empty_levels
 from raftstate.model.rows.acl import (
     ANONYMOUS_ID,
     NodeIdentity,
@@ -144,11 +145,14 @@ def resolve_links(what: str, links: Sequence[Link] | None, names: dict[str, str]
 
 def policy_from_body(id: str, body: PolicyBody) -> Policy:
     """Build a policy from a request body. Raises BadRequest, naming the invalid rule."""
+    rules = without_empty_levels(body.rules)
+    if rules != body.rules:
+        warn('Rules: fields with an empty level, such as operator = "", have no effect, and were removed')
     try:
-        parse_rules(body.rules, new=True)
+        parse_rules(rules, new=True)
     except BadRules as error:
         raise BadRequest(f"Rules: {error}") from None
-    return Policy(id, body.name, body.description, body.rules, body.datacenters or ())
+    return Policy(id, body.name, body.description, rules, body.datacenters or ())
 
 
 def role_from_body(id: str, body: RoleBody, policies: dict[str, str]) -> Role:

@@ -195,26 +195,6 @@ async def test_central_configuration_is_merged_on_request(tmp_path: Path) -> Non
         assert row["Service"]["Proxy"]["Config"]["protocol"] == "http2", "a service without a sidecar's registration"
 
 
-async def test_merged_proxies_have_the_entries_exposed_paths_and_gateway_modes(tmp_path: Path) -> None:
-    async with serving(tmp_path) as node:
-        upstreams = [{"DestinationName": name, "LocalBindPort": 9191 + n} for n, name in enumerate(("db", "cache"))]
-        sidecar = {"Port": 21000, "Proxy": {"Upstreams": upstreams}}
-        await node.put("/v1/agent/service/register", {"Name": "web", "Connect": {"SidecarService": sidecar}})
-        path = {"Path": "/metrics", "ListenerPort": 21500, "LocalPathPort": 80, "Protocol": "http"}
-        shared = {"MeshGateway": {"Mode": "local"}, "Expose": {"Checks": True}}
-        await node.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", **shared})
-        own = {"Expose": {"Paths": [path]}}
-        own["UpstreamConfig"] = {"Overrides": [{"Name": "db", "MeshGateway": {"Mode": "remote"}}]}
-        await node.put("/v1/config", {"Kind": "service-defaults", "Name": "web", **own})
-        (row,) = await node.get("/v1/catalog/connect/web?merge-central-config")
-        proxy = row["ServiceProxy"]
-        assert (proxy["MeshGateway"], proxy["Expose"]["Checks"]) == ({"Mode": "local"}, True)
-        assert [{name: item[name] for name in path} for item in proxy["Expose"]["Paths"]] == [path]
-        assert [item["MeshGateway"]["Mode"] for item in proxy["Upstreams"]] == ["remote", "local"]
-        (row,) = await node.get("/v1/catalog/connect/web")
-        assert (row["ServiceProxy"]["MeshGateway"], row["ServiceProxy"]["Expose"]) == ({}, {})
-
-
 async def test_empty_values_and_old_spellings_work(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/session/create", {"Behavior": "", "Checks": []})

@@ -10,6 +10,7 @@ import pytest
 from cli.api.client import Api
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.read_only_tokens import holders_of_read_only_policy
+from raftstate.acl.rules import parse_rules, without_empty_levels
 from raftstate.model.rows.acl import READ_ONLY_ID, READ_ONLY_NAME, Policy
 from raftstate.model.rows.new_defaults import KEY, NAMES_IGNORE_CASE, READ_ONLY_READS_ACLS
 from raftstate.model.rows.replication import Primary, ReplicationState
@@ -40,10 +41,25 @@ def test_what_older_servers_apply_differently_needs_a_level(name: str, key: str,
         assert required_level(command).level == level, command
 
 
+@pytest.mark.parametrize(
+    "rules",
+    [
+        '{"acl": "", "mesh": "", "operator": "read", "peering": "", "keyring": ""}',
+        '{"operator": "read", "mesh": ""}',
+        'Mesh = ""\noperator = "read"',
+    ],
+)
+def test_empty_levels_are_removed_in_both_syntaxes(rules: str) -> None:
+    assert parse_rules(without_empty_levels(rules)) == parse_rules('operator = "read"')
+
+
 async def test_an_empty_level_is_no_rule(tmp_path: Path) -> None:
     rules = 'operator = "read"\nmesh = ""\nacl = ""\nservice "web" { policy = "read" intentions = "" }'
     async with guarded(tmp_path) as node:
-        await put(node, "/v1/acl/policy", {"Name": "app", "Rules": rules})
+        stored = (await put(node, "/v1/acl/policy", {"Name": "app", "Rules": rules}))["Rules"]
+        assert '""' not in stored, "older releases could not parse it"
+        commented = '# mesh = ""'
+        assert (await put(node, "/v1/acl/policy", {"Name": "note", "Rules": commented}))["Rules"] == commented
         token = (await put(node, "/v1/acl/token", {"Policies": [{"Name": "app"}]}))["SecretID"]
         assert await get(node, "/v1/connect/intentions/match?by=destination&name=web", token) == {"web": []}
         assert (await ask(node, "GET", "/v1/acl/policies", token))[0] == 403
@@ -110,3 +126,17 @@ async def test_a_watched_chain_follows_the_entries_that_its_token_may_read(tmp_p
         _, text, headers = await ask(node, "GET", f"/v1/discovery-chain/DB?index={index}&wait=1s", token)
         assert '"Protocol":"http"' in text
         assert int(headers["X-Consul-Index"]) > int(index)
+
+        owner = await token_with(node.backend, 'service "db" { policy = "read" }')
+        index = (await ask(node, "GET", "/v1/discovery-chain/db", owner))[2]["X-Consul-Index"]
+        await put(node, "/v1/config", {"Kind": "service-defaults", "Name": "other", "Protocol": "grpc"})
+        assert (await ask(node, "GET", "/v1/discovery-chain/db", owner))[2]["X-Consul-Index"] == index
+
+
+async def test_a_list_of_services_is_filtered_only_if_a_row_is_hidden(tmp_path: Path) -> None:
+    async with guarded(tmp_path, is_server=True) as node:
+        token = await token_with(node.backend, 'service "web" { policy = "read" }')
+        for name in ("web", "db"):
+            await put(node, "/v1/agent/service/register", {"Name": name})
+            headers = (await ask(node, "GET", "/v1/agent/services", token))[2]
+            assert ("X-Consul-Results-Filtered-By-ACLs" in headers) == (name == "db")
