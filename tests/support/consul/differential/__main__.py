@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.support.consul.differential.agents import comparison
 from tests.support.consul.differential.sequences import sequence
+from tests.support.nodes.dev_agent import LICTOR
 
 
 def main() -> int:
@@ -21,13 +22,17 @@ def main() -> int:
     parser.add_argument(
         "--release", action="store_true", help="compare with the last release; the table is intended.py"
     )
+    parser.add_argument("--itself", action="store_true", help="test the table, with Lictor in Consul's place")
     parser.add_argument("--shrink", type=float, default=20, metavar="SECONDS", help="the limit for each difference")
     options = parser.parse_args()
-    consul = "" if options.release else os.environ.get("CONSUL_PROGRAM", "consul")
+    consul = LICTOR if options.itself else [os.environ.get("CONSUL_PROGRAM", "consul")]
     seeds = options.only or range(options.start, options.start + options.seeds)
     found = Counter[str]()
     failed: set[int] = set()
-    with tempfile.TemporaryDirectory() as directory, comparison(Path(directory), consul) as products:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        comparison(Path(directory), () if options.release else consul) as products,
+    ):
         for number, seed in enumerate(seeds, 1):
             for difference in products.play(sequence(seed, is_old=products.lictor.is_old)):
                 if difference.summary not in found:

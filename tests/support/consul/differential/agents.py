@@ -27,16 +27,18 @@ START_S = 600.0
 
 
 @contextmanager
-def comparison(directory: Path, consul: str = "") -> Iterator[Comparison]:
-    """Compare with a Consul program. Without one, compare an upgraded cluster with the last release."""
-    program = [consul] if consul else command(released(), "-m", "cli")
-    is_old = bool(consul) and "v1.7." in subprocess.check_output([consul, "version"], text=True)
+def comparison(directory: Path, consul: Sequence[str] = ()) -> Iterator[Comparison]:
+    """Compare with a Consul program. Without one, compare an upgraded cluster with the last release.
+
+    With `LICTOR` in Consul's place, the rows must change nothing. That tests those which Consul 1.7 does not reach.
+    """
+    program = consul or command(released(), "-m", "cli")
+    is_old = bool(consul) and "Consul v1.7." in subprocess.check_output([*consul, "version"], text=True)
     table = DELIBERATE + ONLY_IN_OLD_CONSUL * is_old if consul else INTENDED
 
     def start(stack: ExitStack, name: str, program: Sequence[str]) -> Product:
         stack.close()
         started = stack.enter_context(product(directory / name, program, is_old=is_old))
-        started.tells_errors_apart = not consul
         if not consul and program is LICTOR:
             started.call("PUT", "config", {"Kind": "mesh", "NewDefaults": dict.fromkeys(OPT_INS, False)})
         return started

@@ -49,7 +49,7 @@ def service_body(draw: Choices, name_field: str) -> Json:
         **draw.some(
             Tags=draw.few(TAGS), Meta=draw.meta(), Address=draw.pick("127.2.0.1", "127.2.0.2", "::1", "db.test")
         ),
-        **draw.some(0.12, Weights={"Passing": 3, "Warning": draw.pick(0, 2)}, EnableTagOverride=True),
+        **draw.some(0.12, Weights={"Passing": 3, **draw.some(0.8, Warning=draw.pick(0, 2))}, EnableTagOverride=True),
     }
     proxy = {
         "Kind": "connect-proxy",
@@ -214,7 +214,7 @@ def dns(draw: Choices) -> Step:
         f"{name}.service",
         f"{tag}.{name}.service",
         f"_{name}._{tag}.service",
-        f"_{name}._tcp.service",
+        f"_{name}._{draw.pick('tcp', 'udp')}.service",
         f"{name}.connect",
         f"{draw.node()}.node",
         f"{draw.pick('q0', 'q-' + name)}.query",

@@ -1,7 +1,8 @@
 """Runs a sequence on two products, finds where they differ, and shrinks the sequence.
 
-Each response is compared. After a write, so is the stored state, and Lictor's watches must have woken. Once the
-states differ, both are erased and the sequence goes on. The wording of errors is not compared.
+Each response must equal what the table makes of the reference's. After a write, so must the stored state, and
+Lictor's watches must have woken. Once the states differ, both are erased and the sequence goes on. The wording of
+errors is not compared.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Any
 
-from tests.support.consul.differential.difference import Deliberate, Difference
+from tests.support.consul.differential.difference import Difference
 from tests.support.consul.differential.normal_form import identity
 from tests.support.consul.differential.product import Product, Tangled
+from tests.support.consul.differential.reference import Deliberate
 from tests.support.consul.differential.steps import Json, Step
 from tests.support.consul.differential.watch import Watch
 
@@ -66,18 +68,23 @@ class Comparison:
     ) -> None:
         """``thread`` calls the reference, so that both products work at once."""
         self._thread = thread
-        self._new_reference = new_reference
+        self._start_reference = new_reference
         self._new_lictor = new_lictor
-        self.reference = new_reference()
-        self.lictor = new_lictor()
         self.counts = Counter[str]()
         """Steps, erasures, and the uses of each row of the table."""
         self._table = table
+        self.reference = self._new_reference()
+        self.lictor = new_lictor()
         self._watches: list[Watch] = []
         self._done: list[Step] = []
 
+    def _new_reference(self) -> Product:
+        product = self._start_reference()
+        product.use_table(self._table, self.counts)
+        return product
+
     def play(self, steps: Sequence[Step]) -> list[Difference]:
-        """Return the differences that are not in the table."""
+        """Return the differences."""
         self._done = []
         self._erase()
         is_limited = any(step.is_limited for step in steps)
@@ -109,13 +116,11 @@ class Comparison:
             self._watches.pop().close()
 
     def _run(self, step: Step) -> list[Difference]:
-        self._done.append(step._replace(has_failed=False))
+        self._done.append(step)
         self.counts["steps"] += 1
         if step.method == "GRANT":
             self._close_watches()  # an index does not cover the token's permissions
-        found = self._read(step) if step.is_read else self._write(step)
-        self.counts.update({row.text for row in map(self._row_for, found) if row})
-        return [item for item in found if not self._row_for(item)]
+        return self._read(step) if step.is_read else self._write(step)
 
     def _read(self, step: Step) -> list[Difference]:
         found = self._settled(partial(self._responses, step))
@@ -125,17 +130,16 @@ class Comparison:
 
     def _write(self, step: Step) -> list[Difference]:
         found = self._responses(step)
-        if not step.then and all(side.said.startswith(("4", "5")) for side in (self.reference, self.lictor)):
-            self._done[-1] = step._replace(has_failed=True)
-        if not found and self.lictor.said.startswith("403"):
+        has_diverged = bool(self.reference.through_table.diverged)
+        if not (found or has_diverged) and self.lictor.said.startswith("403"):
             return []  # the state is compared after the next write
         faults = list(self._watch_faults())
-        if any(map(self._diverges, found)):  # a difference in the state is only its consequence
+        if found:  # a difference in the state is only its consequence
             in_state = self._states(step)
         else:
             in_state = self._settled(partial(self._states, step))
             found += in_state
-        if any(map(self._diverges, in_state)):
+        if in_state or has_diverged:
             self.counts["erasures"] += 1
             self._erase()
         return found + faults
@@ -156,7 +160,7 @@ class Comparison:
     def _differences(self, step: Step, expected: Json, actual: Json) -> list[Difference]:
         found = []
         for place, first, second in mismatches(expected, actual):
-            if ("->" in place or place.startswith(".code")) and self.lictor.said:
+            if "->" in place and self.lictor.said:
                 first = self.reference.said
                 second = self.lictor.said
             found.append(Difference(f"{step.kind}: {place}", first, second, tuple(self._done)))
@@ -167,7 +171,7 @@ class Comparison:
         step = self._done[-1]
         may_lag = step.method == "DNS" or step.path.startswith("agent") or step.path.endswith("cached")
         for pause_s in LAGS_S if may_lag else ():
-            if all(map(self._row_for, found)):
+            if not found:
                 break
             time.sleep(pause_s)
             found = compare()
@@ -179,13 +183,6 @@ class Comparison:
                 watch.close()
                 self._watches.remove(watch)
                 yield Difference(f"watch {watch.step.kind}: {fault}", "", watch.step.path, tuple(self._done))
-
-    def _row_for(self, difference: Difference) -> Deliberate | None:
-        return next((row for row in self._table if row.covers(difference)), None)
-
-    def _diverges(self, difference: Difference) -> bool:
-        row = self._row_for(difference)
-        return row is None or not row.is_cosmetic
 
     def shrink(self, difference: Difference, limit_s: float) -> Difference:
         """Drop ever smaller runs of steps while the difference remains."""
@@ -200,5 +197,6 @@ class Comparison:
                 difference = next((item for item in found if item.summary == difference.summary), difference)
                 end = min(start, len(difference.steps) - 1)
             size = min(size, len(difference.steps)) // 2
-        self.counts = counts
+        self.counts.clear()
+        self.counts.update(counts)
         return difference

@@ -26,7 +26,19 @@ _NOT_IN_OLD = frozenset(
 )
 """Fields that Consul 1.7 lacks in some responses."""
 _ID = re.compile(r"[0-9a-f-]{36}(\.consul)?")
-_IDENTIFYING = ("Node", "Service", "CheckID", "Key", "ID", "ServiceID", "Name", "SourceName", "DestinationName")
+_IDENTIFYING = (
+    "Node",
+    "Service",
+    "CheckID",
+    "Key",
+    "ID",
+    "ServiceID",
+    "Name",
+    "SourceName",
+    "DestinationName",
+    "Section",
+    "Data",
+)
 
 
 class NormalForm:
@@ -40,6 +52,8 @@ class NormalForm:
     def of(self, value: Any, *, is_ordered: bool) -> Any:
         if isinstance(value, str):
             return self._of_text(value)
+        if isinstance(value, float):
+            return round(value, 9)  # sums of weights depend on their order
         if isinstance(value, list):
             rows = [self.of(row, is_ordered=is_ordered) for row in value if not _is_server(row)]
             return rows if is_ordered else sorted(rows, key=identity)
@@ -52,6 +66,8 @@ class NormalForm:
                 continue
             if name in ("CreateIndex", "ModifyIndex"):  # for keys, compare which step has made the index
                 field = field and "Key" in value and f"step {self._steps_by_index.setdefault(field, self.step)}"
+            if name == "Error":  # the wording is not compared
+                field = bool(field)
             field = field and self.of(field, is_ordered=is_ordered and name != "Checks")
             if field or name.lower().startswith((*SERVICES, "v1", "v2")):
                 fields[self._of_text(name)] = field or {}

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
+from collections import Counter
+from collections.abc import Sequence
 from http.client import HTTPConnection, HTTPMessage
 from typing import Any, NamedTuple
 
 from dnslib import QTYPE, DNSRecord
 
 from node.waiting import polls
+from raftstate.acl import DENY, compile_rules, node_rules, parse_rules, service_rules
 from tests.support.api.acl import ROOT
 from tests.support.consul.differential.normal_form import NormalForm
+from tests.support.consul.differential.reference import Answer, Call, Deliberate, Reference
 from tests.support.consul.differential.steps import AGENT, KINDS, NEW_KINDS, NO_SUCH_ID, Json, Step
 from tests.support.promises import PATIENCE_S, wait_until
 
@@ -50,6 +53,18 @@ class Connection(HTTPConnection):
         return Reply(response.status, json.loads(text) if is_json else text, response.headers)
 
 
+def _body_or_status(answer: Answer) -> Any:
+    if answer.status in (200, 404):
+        return answer.body if answer.is_ok else None
+    return {"Status": answer.status}
+
+
+def _rules_of(grants: Json) -> list[str]:
+    services = [service_rules(item["ServiceName"]) for item in grants.get("ServiceIdentities", ())]
+    nodes = [node_rules(item["NodeName"]) for item in grants.get("NodeIdentities", ()) if item["Datacenter"] == "dc1"]
+    return [grants.get("Rules", ""), *services, *nodes]
+
+
 class Product:
     """An agent named `AGENT`, with ACLs, and the IDs that it has handed out."""
 
@@ -57,8 +72,8 @@ class Product:
         self.address = address
         self.is_old = is_old
         """Whether the comparison is with Consul 1.7."""
-        self.tells_errors_apart = False
-        """Whether an error's outcome has its exact status."""
+        self.through_table = Reference(self.exchange, (), Counter(), is_old=is_old)
+        """Steps and reads of the state pass through this. Lictor's has no rows."""
         self.said = ""
         """The last step's status and text."""
         self._dns_port = dns_port
@@ -76,9 +91,14 @@ class Product:
         self._expiring: str = self.call("PUT", "acl/token", expiring)["SecretID"]
         assert not self._has_expired()
         self._clone = ""
-        self._rules: dict[str, str] = {}
+        self._held: dict[str, Json] = {}
+        """The grants of the limited token and of its role."""
         self._grants = 0
         self.erase()
+
+    def use_table(self, table: Sequence[Deliberate], uses: Counter[str]) -> None:
+        """Make this the reference. ``uses`` counts the rows that take effect."""
+        self.through_table = Reference(self.exchange, table, uses, is_old=self.is_old)
 
     def close(self) -> None:
         self._connection.close()
@@ -86,6 +106,12 @@ class Product:
     def send(self, method: str, path: str, body: Any = None, token: str = ROOT) -> Reply:
         self._connection.ask(method, path, body, token)
         return self._connection.reply()
+
+    def exchange(self, call: Call) -> Answer:
+        if call.method == "DNS":
+            return self._resolve(call)
+        status, body, headers = self.send(call.method, call.target, call.body, call.token)
+        return Answer(status, body, bool(headers["X-Consul-Results-Filtered-By-ACLs"]))
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request that must succeed. An absent object is an empty list."""
@@ -111,25 +137,31 @@ class Product:
     def grant(self, holder: str, grants: Json) -> None:
         """Replace the permissions of the limited ``token``, or of its ``role``."""
         body = {**grants, "Policies": [{"ID": self._policies[holder]}]}
-        self._rules[holder] = body.pop("Rules", "")
+        body.pop("Rules", "")
+        self._held[holder] = grants
         self._clone = ""
         self._grants += 1
-        for name in self._rules if self.is_old else ():  # Consul 1.7 keeps merged rules in its cache of policies
+        for name in self._held:  # Consul keeps merged rules in its cache of policies
             self._put_policy(name, "")
         if holder == "role":
             self.call("PUT", f"acl/role/{self._role}", body | {"Name": "role"})
         else:
             self.call("PUT", f"acl/token/{self._token['AccessorID']}", body | {"Roles": [{"ID": self._role}]})
-        for name in self._rules if self.is_old else (holder,):
-            self._put_policy(name, self._rules[name])
+        for name, held in self._held.items():
+            self._put_policy(name, held.get("Rules", ""))
+        rules = (rule for held in self._held.values() for text in _rules_of(held) for rule in parse_rules(text))
+        self.through_table.authorizer = compile_rules(rules, DENY)
 
     def _put_policy(self, name: str, rules: str) -> None:
-        self.call("PUT", f"acl/policy/{self._policies[name]}", {"Name": name, "Rules": f"# {self._grants}\n{rules}"})
+        body = {"Name": name, "Rules": f"# {self._grants}\n{rules}"}
+        answer = self.through_table.answer(Call("PUT", f"acl/policy/{self._policies[name]}", body=body))
+        assert answer.is_ok, (self.address, answer)
 
     def erase(self) -> None:
         """Delete what steps have written, except for permissions."""
         self._unused = set(_WRITTEN_BY)
         """The tables that no step has written yet. Reading them would double the cost of a sequence."""
+        self.through_table.forget()
         self._ids = dict(self._constants)
         self._form = NormalForm({value: name for name, value in self._constants.items()}, is_old=self.is_old)
         for listing, method, path in (
@@ -174,7 +206,7 @@ class Product:
 
     def _modify_index(self, reference: str) -> int:
         path, _, name = reference.partition("#")
-        rows = self.call("GET", path)
+        rows = self.through_table.read(path) or []
         if isinstance(rows, dict):
             rows = (rows["Services"] or []) if name else [rows]
         for row in rows:
@@ -189,48 +221,56 @@ class Product:
         if step.method == "GRANT":
             self.grant(step.path, step.body)
             return {}
-        if step.method == "DNS":
-            return self._resolve(step)
         outcome = self._request(step)
         return outcome | {f"call {position}": self._request(call) for position, call in enumerate(step.then)}
 
     def _request(self, step: Step) -> Json:
         body = json.loads(self.fill(json.dumps(step.body)))
-        request = step.method, self.fill(step.path), body, self.token_for(step)
+        call = Call.to(step.method, self.fill(step.path), body, self.token_for(step))._replace(
+            is_expired=step.is_expired
+        )
         self._unused = {table for table in self._unused if not re.search(_WRITTEN_BY[table], step.path)}
         if step.until:
-            return {"status": any(re.search(step.until, str(self.send(*request).body)) for _ in polls(EXPIRY_WAIT_S))}
-        status, body, headers = self.send(*request)
+            bodies = (self.through_table.answer(call).body for _ in polls(EXPIRY_WAIT_S))
+            return {"status": any(re.search(step.until, str(body)) for body in bodies)}
+        answer = self.through_table.answer(call)
+        status, body, is_filtered = answer
         self.said = f"{status} {body}"
+        if step.method == "DNS":
+            return {"status": f"rcode {status}", "body": self._form.of(body, is_ordered=False)}
         if status == 200 and step.saves:
             self._ids[step.saves] = body.get("AccessorID") or body["ID"]
             self._form.labels[self._ids[step.saves]] = f"{step.saves} of step {self._form.step}"
-        code = {"code": status} if self.tells_errors_apart else {}
-        if status == 403 or (status >= 400 and "Permission denied" in self.said):
-            return {"status": "denied", **code}
-        if status >= 400 and (isinstance(body, str) or step.path == "txn"):
-            return {"status": "absent" if status == 404 and step.method == "GET" else "refused", **code}
-        if step.kind.startswith("verdict"):
+        if status >= 400 and step.path == "txn":
+            return {"status": f"{status} denied" if answer.is_denied else status}
+        if (status >= 400 and isinstance(body, str)) or step.kind.startswith("verdict"):
             return {"status": status}
         is_ordered = not re.match(r"session|query|agent|catalog/services|connect/intentions($|\?)", step.path)
-        outcome = {"status": status, "body": body, "header": headers["X-Consul-Results-Filtered-By-ACLs"]}
-        return self._form.of_object(outcome, is_ordered=is_ordered)
+        return self._form.of_object({"status": status, "body": body, "header": is_filtered}, is_ordered=is_ordered)
 
-    def _resolve(self, step: Step) -> Json:
+    def _resolve(self, call: Call) -> Answer:
         """Ask over TCP, where answers are not cut short."""
-        if self._dns_token != self.token_for(step):
-            self._dns_token = self.token_for(step)
+        if self._dns_token != call.token:
+            self._dns_token = call.token
             self.call("PUT", "agent/token/" + ("default" if self.is_old else "dns"), {"Token": self._dns_token})
-        question = DNSRecord.question(step.path, step.body)
-        answer = DNSRecord.parse(question.send("127.0.0.1", self._dns_port, tcp=True, timeout=PATIENCE_S))
-        found = defaultdict(set)
-        for section, records in (("answer", answer.rr), ("extra", answer.ar)):
-            for record in records:
-                if not re.search("(consul|lictor)-", str(record.rdata)):
-                    found[f"{section} {QTYPE[record.rtype]}"].add(
-                        f"{record.rname} {record.ttl} {record.rdata}".lower()
-                    )
-        return {"status": f"rcode {answer.header.rcode}", "body": {key: sorted(rows) for key, rows in found.items()}}
+        question = DNSRecord.question(call.path, call.body)
+        reply = DNSRecord.parse(question.send("127.0.0.1", self._dns_port, tcp=True, timeout=PATIENCE_S))
+        records = {}
+        for section, rows in (("answer", reply.rr), ("extra", reply.ar)):
+            for row in rows:
+                data = row.rdata
+                is_srv = row.rtype == QTYPE.SRV
+                text = f"{data.priority} {data.port} {data.target}" if is_srv else str(data)
+                record = {
+                    "Section": section,
+                    "Type": QTYPE[row.rtype],
+                    "Name": str(row.rname).lower(),
+                    "TTL": row.ttl,
+                }
+                record |= {"Data": text.lower(), "Weight": data.weight if is_srv else 0}
+                if not re.search("(consul|lictor)-", text):
+                    records[str(record)] = record
+        return Answer(reply.header.rcode, list(records.values()))
 
     def state(self, step: Step) -> Json:
         """Return what a step may have changed, as a management token sees it."""
@@ -248,5 +288,6 @@ class Product:
             paths["health"] = "health/state/any"
             paths |= {node.lower(): "catalog/node/" + node for node in self._external_nodes()}
         paths = {name: path for name, path in paths.items() if name not in self._unused}
-        state = {name: self.call("GET", path) for name, path in paths.items()}
+        answers = {name: self.through_table.answer(Call.to("GET", path)) for name, path in paths.items()}
+        state = {name: _body_or_status(answer) for name, answer in answers.items()}
         return {"state": self._form.of_object(state, is_ordered=False)}

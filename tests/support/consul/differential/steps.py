@@ -14,7 +14,7 @@ SERVICES = ("web", "web2", "db")
 INSTANCES = ("i1", "i2", "web")
 CHECKS = ("c1", "c2", "service:i1")
 STATUSES = ("passing", "passing", "warning", "critical")
-TAGS = ("v1", "v2", "V1")
+TAGS = ("v1", "v2", "V1", "udp")
 KINDS = ("service-router", "service-splitter", "service-resolver", "service-defaults", "proxy-defaults")
 NEW_KINDS = ("ingress-gateway", "terminating-gateway", "service-intentions")
 """Consul 1.7 lacks these."""
@@ -37,8 +37,6 @@ class Step(NamedTuple):
     """Whether it uses the generated token."""
     is_expired: bool = False
     """Whether it uses a management token that has expired."""
-    has_failed: bool = False
-    """Set afterwards, if both products have rejected it."""
     until: str = ""
     """It is repeated until the response matches this pattern."""
     then: tuple[Step, ...] = ()

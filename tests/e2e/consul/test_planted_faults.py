@@ -1,0 +1,50 @@
+"""No row of the tables of differences excuses a fault beside it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+from tests.support.consul.differential.agents import comparison
+from tests.support.consul.differential.comparison import Comparison
+from tests.support.consul.differential.planted import IN_DELIBERATE, IN_INTENDED, IN_OLD_CONSUL, Planted
+from tests.support.nodes.dev_agent import LICTOR
+from tests.support.nodes.processes import need
+
+
+def problems(products: Comparison, cases: Iterable[Planted]) -> list[str]:
+    """Each case must pass as it is, and fail with its fault."""
+    found = []
+    for case in cases:
+        found += [f"{case.row}: {difference}" for difference in products.play(case.steps)]
+        with case.in_product(products.lictor):
+            if not products.play(case.steps):
+                found.append(f"{case.row}: the fault was not reported")
+    return found
+
+
+@pytest.mark.external
+def test_beside_consul(tmp_path: Path) -> None:
+    consul = os.environ.get("CONSUL_PROGRAM", "consul")
+    need(consul)
+    with comparison(tmp_path, [consul]) as products:
+        old_cases = [case for case in IN_DELIBERATE + IN_OLD_CONSUL if not case.needs_new_consul]
+        found = problems(products, old_cases if products.lictor.is_old else IN_DELIBERATE)
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.slow
+def test_beside_lictor_itself(tmp_path: Path) -> None:
+    with comparison(tmp_path, LICTOR) as products:
+        found = problems(products, IN_DELIBERATE)
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.slow
+def test_beside_the_last_release(tmp_path: Path) -> None:
+    with comparison(tmp_path) as products:
+        found = problems(products, IN_INTENDED)
+    assert not found, "\n".join(found)

@@ -1,0 +1,1 @@
+"""The rules of the tables' rows, by subject. They share only the ACL evaluator with Lictor."""
