@@ -1,11 +1,13 @@
 """Measure how long a large state blocks a server's event loop during snapshots and when a server joins.
 
-    python -m benchmarks.control_plane.loop_stalls [--rows 1000000] [--seconds 5]
+    python -m benchmarks.control_plane.loop_stalls [--rows 1000000] [--seconds 5] [--registrations 0]
 
 Runs two real server processes. `server-1` starts from a snapshot with the given number of keys, serves continuous
 writes, takes another snapshot and compacts its log. Then `server-2` joins with an empty disk and receives that
 snapshot. On each loop, a task sleeps for a millisecond and records how late it wakes, both in wall-clock time (which
 includes other load on the machine) and in the loop thread's CPU time.
+
+With ``--registrations``, the log also has so many new instances when `server-2` joins. They cost far more than keys.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from typing import Any
 
 import uvloop
 
+from benchmarks.control_plane.state_apply import registration
 from benchmarks.control_plane.state_snapshot import filled
 from benchmarks.support import results
 from node.config.file import load_config
@@ -104,6 +107,9 @@ async def serve(config: ClusterConfig, name: str) -> None:
             before = replica_index()
             server.replica._running_core().snapshot_wanted = True
             await server.replica._conditions.until(lambda before=before: replica_index() != before, 300)  # type: ignore[misc]
+        elif line.startswith("register "):
+            for first in range(0, int(line.split()[1]), 100):
+                await asyncio.gather(*(server.backend.apply(registration(first + number)) for number in range(100)))
         elif line == "caught up":
             while not server.replica.started:  # noqa: ASYNC110 - it first asks the other server for the cluster
                 await asyncio.sleep(0.01)
@@ -188,7 +194,7 @@ def report(what: str, answer: dict[str, Any]) -> float:
     return float(answer["wall"])
 
 
-async def measure(config_path: Path, seconds: float) -> dict[str, float]:
+async def measure(config_path: Path, seconds: float, registrations: int) -> dict[str, float]:
     """Return the longest stall of each activity."""
     stalls = {}
     one = await Child.start(config_path, "server-1")
@@ -208,6 +214,7 @@ async def measure(config_path: Path, seconds: float) -> dict[str, float]:
             took = time.perf_counter() - began
             rate = (answer["written"] - before) / took
             stalls[f"{row}, ms"] = report(f"{what} ({took:.0f} s, {rate:.0f} writes/s)", answer)
+        await one.ask(f"register {registrations}")
         two = await Child.start(config_path, "server-2")
         children.append(two)
         began = time.perf_counter()
@@ -228,6 +235,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=5.0)
+    parser.add_argument("--registrations", type=int, default=0)
     parser.add_argument("--serve", default="")
     parser.add_argument("--config", type=Path)
     results.add_option(parser)
@@ -242,7 +250,7 @@ def main() -> None:
         config = load_config(path)
         ensure_local_pki(config)
         seed(config, options.rows)
-        stalls = asyncio.run(measure(path, options.seconds))
+        stalls = asyncio.run(measure(path, options.seconds, options.registrations))
     results.save(options.result, results.of_lictor(stalls))
 
 
