@@ -178,7 +178,7 @@ groups:
         expr: 'lictor_finding{code="peer-has-copy", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "a copy of the peer <name> is running (server <server>, cluster <cluster_id>), for example from a restored backup. This cluster ignores it, and keeps to the original", action: "lictor status shows the details; stop the copy, or delete the peering there. To switch to it, establish the peering in the copy with a token from: lictor peering generate-token -name <name>"}
+        annotations: {summary: "a copy of the peer <name> is running (server <server>, cluster <cluster_id>), for example from a restored backup, or from before a recovery. This cluster ignores it", action: "lictor status shows the details; stop the copy, or delete the peering there. To switch to it, establish the peering in the copy with a token from: lictor peering generate-token -name <name>"}
       - alert: LictorFindingClusterIsCopy
         expr: 'lictor_finding{code="cluster-is-copy", severity="problem"}'
         for: 1m

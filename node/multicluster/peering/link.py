@@ -276,7 +276,9 @@ class PeerLink:
             self._on_change()
         if not self._is_usable(reply):
             if self.row.dials and not reply.is_copy:  # behind a load balancer, the next attempt may reach another
-                raise Unreachable(f"{connection.peer.node} belongs to a cluster that was restored from the peer")
+                raise Unreachable(
+                    f"{connection.peer.node} belongs to a copy of the peer, or to a cluster that it has replaced"
+                )
             return
         self._rtt_s = heartbeats.average(self._rtt_s)
         self._heartbeat_at = time.time()

@@ -66,8 +66,9 @@ def test_a_host_without_acls_or_a_mesh_follows_a_wipe_and_its_undoing_but_not_a_
     assert objection(host("a", "a b", is_guarded=False), ("a",)) == REPLACED
 
 
-def test_a_host_stays_guarded():
-    assert after_following(host("a"), ("a",), is_guarded=False).is_guarded
+@pytest.mark.parametrize(("offered", "is_guarded"), [("a", True), ("a b", True), ("e * e/1", False)])
+def test_a_host_stays_guarded_while_it_has_the_same_state(offered, is_guarded):
+    assert after_following(host("a"), lineage(offered), is_guarded=False).is_guarded == is_guarded
 
 
 @pytest.mark.parametrize(("offered", "is_followed"), [("a b", True), ("e", False), ("* b", False), ("z c", False)])
