@@ -230,11 +230,23 @@ class Policy:
         if decision.allowed or decision.jwt_reply is not None:
             return decision
         required = decision.intention.jwt if decision.intention is not None else None
-        if required is not None and not request.claim_values:  # a valid token may be all that the request lacks
+        if required is not None and not request.claim_values and self._depends_on_claims(rule, request):
             by_jwt = self._decide_by_jwt(decision, (required,), request)
             if by_jwt.jwt_reply is not None:
                 return by_jwt
         return decision if wait is None else replace(decision, key_wait=wait)
+
+    def _depends_on_claims(self, rule: _Rule, request: Request) -> bool:
+        """Whether a valid token may be all that a denied request lacks."""
+        first = rule.first_match(request)
+        for permission, written in zip(rule.permissions, rule.connection.permissions, strict=True):
+            if permission.allow or permission is first:
+                names = [name.encode() for name in matched_headers([written])]
+                if not self._verifier.claim_header_names.isdisjoint(names):
+                    return True
+            if permission is first:
+                break
+        return False
 
     def _decide_by_permissions(self, rule: _Rule, request: Request) -> Decision:
         permission = rule.first_match(request)

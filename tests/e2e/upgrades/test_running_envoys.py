@@ -1,4 +1,4 @@
-"""Proxies of release 0.9.0 keep serving while their agent is upgraded, and rolled back."""
+"""Proxies of releases 0.9.0 and 0.10.0 keep serving while their agent is upgraded, and rolled back."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.dev_agent import answers
-from tests.support.nodes.released import ROOT, V0_9, Agent, agents, command, released
+from tests.support.nodes.released import ROOT, V0_9, V0_10, Agent, Release, agents, command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.proxy_comparison.mesh import ENVOY, PAIRINGS, PairedMesh, Pairing, apps_and_proxies
@@ -59,7 +59,10 @@ def open_websocket(port: int) -> socket.socket:
     return sock
 
 
-def test_calls_continue_and_the_missed_denial_is_enforced(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("release", "status_before"), [(V0_9, 200), (V0_10, 403)], ids=["0.9", "0.10"])
+def test_calls_continue_and_the_missed_denial_is_enforced(
+    tmp_path: Path, release: Release, status_before: int
+) -> None:
     need_envoy()
     config = make_config(tmp_path, 1, 0)
     http_port, grpc_port = free_ports(2)
@@ -75,15 +78,15 @@ def test_calls_continue_and_the_missed_denial_is_enforced(tmp_path: Path) -> Non
         wait_until(lambda: answers(f"127.0.0.1:{http_port}"))
 
     with agents() as running, ExitStack() as stack:
-        start(released(V0_9))
-        stack.enter_context(apps_and_proxies(mesh, tmp_path, command(released(V0_9), "-m", "cli"), drain_s=1))
+        start(released(release))
+        stack.enter_context(apps_and_proxies(mesh, tmp_path, command(released(release), "-m", "cli"), drain_s=1))
         mesh.configure(ENTRIES, dict.fromkeys(INSTANCES, "passing"), "http")
-        wait_until(lambda: {mesh.call(pairing, missed).status for pairing in PAIRINGS}, equals={200})
+        wait_until(lambda: {mesh.call(pairing, missed).status for pairing in PAIRINGS}, equals={status_before})
         websockets = [stack.enter_context(open_websocket(port)) for port in ports]
         pool = stack.enter_context(ThreadPoolExecutor(len(ports)))
         stack.callback(stop.set)
         callers = [pool.submit(keep_calling, port, stop) for port in ports]
-        for tree, status in (ROOT, 403), (released(V0_9), 200):
+        for tree, status in (ROOT, 403), (released(release), status_before):
             running["server"].end()
             start(tree)
             wait_until(lambda: mesh.call(Pairing(ENVOY, ENVOY), missed).status, equals=status)

@@ -66,6 +66,9 @@ def test_a_request_that_lacks_only_its_token_gets_401() -> None:
     assert reply is not None
     assert reply.status == 401
     assert decide(ONLY_ADMINS, token("guest")).jwt_reply is None
+    closed = (*NO_GUESTS[:2], Permission("deny", HTTPMatch(path_prefix="/closed")), *ONLY_ADMINS)
+    assert decide(closed, "", "/closed").jwt_reply is None
+    assert decide(closed, "", "/other").jwt_reply is not None
 
 
 @pytest.mark.parametrize("jwt", [JWT, None])
