@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from node.api.http.writes import rule_warnings
 from raftstate.model.values.input_warnings import WARNING_HEADER
 from tests.support.api.http_api import Node, serving
 
@@ -56,9 +57,35 @@ async def test_a_file_does_not_resolve_an_instances_id_and_suggests_its_full_nam
     assert text.endswith("write it as SERVICE:web-1")
 
 
+@pytest.mark.parametrize(
+    ("name", "end"),
+    [
+        ("WEB-1", "write it as web:web-1"),
+        ("web-1-sidecar-proxy", "write it as web:web-1"),
+        ("host:web:80", "write it as web:host:web:80"),
+        ("job:web-1", "'job:web-1' matches no call now"),
+        ("web:web1", "'web:web1' matches no call now"),
+    ],
+)
+async def test_a_denial_that_nearly_names_an_instance_warns_among_many(node: Node, name: str, end: str) -> None:
+    await register(node, "far", {"Service": "web", "ID": "host:web:80"})
+    later = [{"Name": f"later-{number}"} | DENY for number in range(120)]
+    (text,) = await warnings(node, entry(*later, {"Name": name} | DENY))
+    assert text.endswith(end)
+
+
+@pytest.mark.parametrize("limit", ["NAMES_MAX", "TIMEOUT_S"])
+async def test_a_write_says_that_it_has_not_checked_its_denials(
+    node: Node, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(rule_warnings, limit, 0)
+    assert await warnings(node, entry({"Name": "web-1"} | DENY)) == [rule_warnings.UNCHECKED]
+
+
 async def test_names_that_mean_what_they_say_get_no_warning(node: Node) -> None:
     sources = [{"Name": name} | DENY for name in ("web", "web:web-1", "later", "*")]
     assert await warnings(node, entry(*sources, {"Name": "web-1", "Peer": "eu"} | DENY)) == []
+    assert await warnings(node, entry({"Name": "web:later", "Action": "allow"})) == []
     assert await warnings(node, DENY, "/v1/connect/intentions/exact?source=web-1&destination=api-1") == []
 
 
