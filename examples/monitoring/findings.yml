@@ -53,7 +53,7 @@ groups:
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reason>. Writes will fail until <condition>; mesh traffic is not affected<probes>", action: "lictor status shows the details; on each of them: systemctl start lictor-agent. If they cannot come back, see docs/tasks/operations.md#lost-quorum"}
+        annotations: {summary: "<reason>. Writes will fail until <condition>; mesh traffic is not affected<probes>", action: "lictor status shows the details; on each of them: systemctl start lictor-agent. Only if their disks are lost: lictor operator raft recover -help"}
       - alert: LictorFindingTwoLeaders
         expr: 'lictor_finding{code="two-leaders", severity="problem"}'
         for: 1m
