@@ -85,6 +85,7 @@ class Write:
         self.before = stored_entries(consul)
         self.after = {key: entry for key, entry in self.before.items() if key != self.key}
         self.after |= {self.key: self.entry} if self.entry else {}
+        self.intentions = consul.read("connect/intentions") if self.kind == INTENTIONS else None
         self.lacks_spelling = call.is_limited and self._lacks_spelling()
 
     @staticmethod
@@ -167,6 +168,8 @@ def verdict_if(explains: Callable[[Write, Answer], object]) -> Rule:
         if _is_written(answer) != _is_written(write.verdict):
             entries = write.after if _is_written(write.verdict) else write.before
             consul.diverged["config/" + write.kind] = [row for key, row in entries.items() if key[0] == write.kind]
+            if write.kind == INTENTIONS:  # Consul has accepted it
+                consul.diverged["connect/intentions"] = write.intentions
         return write.verdict
 
     return rule
@@ -276,6 +279,8 @@ def _with_defaults(value: object, model: object) -> object:
 
 def chain_without_idle_parts(call: Call, ask: Ask, consul: Reference) -> Answer:
     answer = ask(call)
+    if _refuses(answer, _OF_CHAINS) and compiles(entries := stored_entries(consul), call.name):
+        return _modeled_chain(consul, entries, call.name)  # only such a part is invalid
     if not answer.is_ok:
         return answer
     chain = answer.body["Chain"]

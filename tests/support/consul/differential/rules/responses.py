@@ -71,7 +71,10 @@ def filter_header(call: Call, ask: Ask, consul: Reference) -> Answer:
         return answer._replace(body={name: item for name, item in answer.body.items() if "ByACLs" not in name})
     if call.path.endswith("/execute"):
         is_restricted = not all(consul.authorizer.allows_all(resource, READ) for resource in ("service", "node"))
-        return answer._replace(body=answer.body | {"ResultsFilteredByACLs": is_restricted}, is_filtered=False)
+        query = consul.read(call.path.replace("/execute", "/explain"))["Query"]["Service"]
+        path = f"health/{'connect' if query.get('Connect') else 'service'}/{query['Service']}"
+        is_filtered = bool(query["Service"]) and consul.answer(Call("GET", path, token=call.token)).is_filtered
+        return Answer(200, answer.body | {"ResultsFilteredByACLs": is_restricted}, is_filtered)
     whole = call.without("tag", "filter", "passing", "node-meta")
     return answer if whole == call else answer._replace(is_filtered=ask(whole).is_filtered)
 
