@@ -95,6 +95,7 @@ def check_recovery(world: World) -> None:
     for host in world.hosts:
         eventually(Invariant.SYNC, partial(world.registrations.require_pruned, host), PRUNING_S)
         eventually(Invariant.CONVERGENCE, partial(world.mesh.require_catalog, host))
+        eventually(Invariant.PROXIES, partial(world.policies.require_current, host))
     check_calls(world)
     if broken := [item for item in world.mesh.instances("api") if item in world.mesh.broken]:
         for instance in broken:

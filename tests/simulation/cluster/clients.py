@@ -103,6 +103,11 @@ class Clients:
             self.identify(host)
         violate(Invariant.DURABILITY, details)
 
+    def forget_cluster(self) -> None:
+        """The operator has given up the data, and continues with a new cluster."""
+        self.acknowledged = []
+        self._trust_domain = ""
+
     def identify(self, host: Host) -> None:
         """Check that a host belongs to the same cluster as the others: each cluster has a random trust domain."""
         domain = host.get("connect/ca/roots?consistent")["TrustDomain"]

@@ -13,7 +13,8 @@ from functools import partial
 
 from tests.simulation.cluster import checks, operations
 from tests.simulation.cluster.faults import isolation
-from tests.simulation.cluster.hosts import AGENT, Host
+from tests.simulation.cluster.following import FOLLOW_S, Recovery
+from tests.simulation.cluster.hosts import AGENT, Host, Service
 from tests.simulation.cluster.installations import Setup
 from tests.simulation.cluster.mesh import call
 from tests.simulation.cluster.verdict import Invariant, eventually, require
@@ -21,50 +22,48 @@ from tests.simulation.cluster.world import World
 from tests.simulation.system.kernel import KERNEL, sleep
 
 LOST_WRITES = 150
-FOLLOW_S = 10.0
-"""For a change to reach an agent and its proxies, once the agent has reconnected."""
 
 
 def rebuild_cluster(world: World, target: Host) -> None:
     """Lose all servers for good, and restore a backup into a new cluster."""
-    with _losing_writes(world):
+    with losing_writes(world) as recovery:
         operations.back_up(world, world.a_server())
         _write_what_is_lost(world, world.a_server())
         lost = world.servers
         for host in lost:
             world.retire(host)
         first, *others = [world.new_host(is_server=True, name=host.name, address=host.address) for host in lost]
-        restore = f"snapshot restore -foreign {world.backup.file}"
         if is_set_up := isinstance(world.installation, Setup):
-            world.insist(partial(world.installation.rebuild, first, world.backup.file))
+            with recovery.on(first):
+                world.insist(partial(world.installation.rebuild, first, world.backup.file))
         else:
             world.installation.bootstrap(first)
         for host in others:
             world.insist(partial(world.installation.join, host, first))
         if not is_set_up:
-            sleep(world.random.choice((0, 20)))  # the agents may follow the empty cluster meanwhile
-            world.insist(partial(first.run, restore))
+            sleep(world.random.choice((0, 20)))  # the agents reach the empty cluster meanwhile
+            with recovery.on(first):
+                world.insist(partial(world.installation.restore, first, world.backup.file))
         for host in world.servers:
             world.start_client(host)
 
 
 def start_empty_and_restore(world: World, target: Host) -> None:
-    """All servers lose their data, but keep their credentials. The agents follow the empty cluster for a while."""
+    """All servers lose their data, but keep their credentials. The cluster stays empty for a while."""
     if not isinstance(world.installation, Setup):
         return
     first = world.servers[0]
-    with _losing_writes(world):
+    with losing_writes(world) as recovery:
         operations.back_up(world, first)
         _write_what_is_lost(world, first)
         for host in world.servers:
             host.power_off()
-        _boot_without_data(world, world.servers)
+        boot_without_data(world, world.servers)
         world.insist(partial(first.run, f"operator raft new-cluster {world.installation.offline_flags(first)}"))
         sleep(world.random.choice((0, 90)))
-        files = f"-recovery-file {KERNEL.directory}/recovery.key {world.backup.file}"
-        world.insist(partial(first.run, f"snapshot restore -foreign {files}"))
-        world.insist(partial(first.run, "setup server"))
-        _add_services(world, world.servers)
+        with recovery.on(first):
+            world.insist(partial(world.installation.restore, first, world.backup.file))
+        add_services(world, world.servers)
 
 
 def force_recovery(world: World, survivor: Host) -> None:
@@ -72,27 +71,32 @@ def force_recovery(world: World, survivor: Host) -> None:
     if not survivor.is_server or len(world.servers) < 3:
         return
     others = [host for host in world.servers if host is not survivor]
-    with _losing_writes(world):
+    with losing_writes(world) as recovery:
         service = survivor.services.disable(AGENT)
         _write_what_is_lost(world, others[0])
         for host in others:
             host.power_off()
-        flags = world.installation.offline_flags(survivor)
-        world.insist(partial(survivor.run, f"operator raft recover {flags} -peers {survivor.name}"))
-        survivor.services.enable(AGENT, service)
-        world.insist(partial(survivor.put, "kv/recovered", 1))
-        _boot_without_data(world, others)
-        _add_services(world, others)
+        with recovery.on(survivor):
+            recover(world, survivor, service)
+        boot_without_data(world, others)
+        add_services(world, others)
 
 
-def _boot_without_data(world: World, hosts: list[Host]) -> None:
+def recover(world: World, survivor: Host, service: Service) -> None:
+    """Make a stopped server the only member, and start it."""
+    flags = world.installation.offline_flags(survivor)
+    world.insist(partial(survivor.run, f"operator raft recover {flags} -peers {survivor.name}"))
+    survivor.services.enable(AGENT, service)
+
+
+def boot_without_data(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         shutil.rmtree(host.directory / "data")
         world.registrations.forget(host)
         host.power_on()
 
 
-def _add_services(world: World, hosts: list[Host]) -> None:
+def add_services(world: World, hosts: list[Host]) -> None:
     for instance in (*world.mesh.instances("api"), *world.mesh.instances("web")):
         if instance.host in hosts:
             world.insist(partial(world.mesh.deploy, instance))
@@ -100,7 +104,7 @@ def _add_services(world: World, hosts: list[Host]) -> None:
 
 def roll_back_servers(world: World, target: Host) -> None:
     """Revert all servers to images of their disks. They may pass the lost indexes before the agents reach them."""
-    with _losing_writes(world):
+    with losing_writes(world) as recovery:
         for host in world.servers:
             shutil.copytree(host.directory, host.directory.with_suffix(".image"))
         _write_what_is_lost(world, world.a_server())
@@ -110,24 +114,27 @@ def roll_back_servers(world: World, target: Host) -> None:
                     world.inject(isolation, host, duration_s=None)
         for host in world.servers:
             host.power_off()
-        for host in world.servers:
-            shutil.rmtree(host.directory)
-            host.directory.with_suffix(".image").rename(host.directory)
-            world.registrations.forget(host)
-            host.power_on()
+        with recovery.on(world.servers[0]):
+            for host in world.servers:
+                shutil.rmtree(host.directory)
+                host.directory.with_suffix(".image").rename(host.directory)
+                world.registrations.forget(host)
+                host.power_on()
         if is_overtaken:
             _write_many(world, world.a_server(), 2 * LOST_WRITES)
             world.heal()
 
 
 @contextmanager
-def _losing_writes(world: World) -> Iterator[None]:
+def losing_writes(world: World) -> Iterator[Recovery]:
     """Start from a healthy cluster, and check afterwards that everything follows the recovered one."""
     checks.check_convergence(world)
     world.locks.restored_at = math.inf
     with world.mesh.changing(), world.clients.suspended():
+        recovery = Recovery(world, world.policies.acknowledged)
         eventually(Invariant.CONVERGENCE, partial(checks.require_replicated, world, world.servers))
-        yield
+        yield recovery
+        recovery.await_hosts()
         _check_following(world)
     world.locks.restored_at = KERNEL.now
     checks.check_convergence(world)
@@ -145,6 +152,7 @@ def _write_what_is_lost(world: World, server: Host) -> None:
     _write_many(world, server, LOST_WRITES)
     for is_allowed in (False, True):
         _set_intention(world, server, is_allowed=is_allowed)
+    world.insist(partial(world.policies.stamp, server))
     _add_instance(world, server, "lost")
     world.insist(partial(server.put, "kv/watched/lost", KERNEL.now))
     for host in world.hosts:

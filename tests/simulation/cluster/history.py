@@ -16,6 +16,7 @@ from tests.simulation.cluster.plan import (
     HOST_EVENTS,
     MISLEADING,
     OPERATIONS,
+    WRONG_SERVERS,
     Plan,
     Step,
     Target,
@@ -53,6 +54,7 @@ def play(plan: Plan, directory: str) -> Outcome:
     if not plan.is_finalized:
         program.hold_feature_level()
         world.is_finalized = False
+    world.policies.watch_proxies()
     Process(KERNEL.machine, "shell", partial(_operate, world, plan), {})
     KERNEL.run()
     return Outcome(
@@ -70,6 +72,7 @@ def play(plan: Plan, directory: str) -> Outcome:
 
 def _operate(world: World, plan: Plan) -> None:
     _install(world, plan)
+    world.insist(partial(world.policies.stamp, world.servers[0]))
     for step in plan.steps:
         _take(world, step)
     world.narrate("final checks")
@@ -118,15 +121,16 @@ def _take(world: World, step: Step) -> None:
         world.inject(FAULTS[step.action], host, duration_s)
     else:
         world.narrate(f"{step.action}, with the target {host.name}")
-        (OPERATIONS | DISASTERS | HOST_EVENTS | MISLEADING)[step.action](world, host)
+        (OPERATIONS | DISASTERS | WRONG_SERVERS | HOST_EVENTS | MISLEADING)[step.action](world, host)
     if step.action != "interrupt":
         world.interruptions.clear()
     sleep(world.random.choice((0.01, 0.01, 1, 4)))
 
 
 def _start_chores(world: World, rng: random.Random) -> None:
-    """Let applications change keys, services and locks during a step."""
-    for chore in (world.watches.change, world.registrations.change, world.locks.hold, world.locks.abandon):
+    """Let applications change keys, services, locks and intentions during a step."""
+    locks = world.locks
+    for chore in (world.watches.change, world.registrations.change, locks.hold, locks.abandon, world.policies.stamp):
         if rng.random() < 0.5:
             world.attempt_later(chore, rng.choice(world.hosts), rng.uniform(0, rng.choice((0.05, 1, 5))))
 

@@ -36,6 +36,14 @@ class Installation(ABC):
     @abstractmethod
     def join(self, host: Host, sponsor: Host) -> None: ...
 
+    def restore(self, host: Host, backup: Path) -> None:
+        """Restore a backup into an empty cluster."""
+        host.run(f"snapshot restore -foreign {backup}")
+
+    def copy(self, host: Host, backup: Path) -> None:
+        """Restore a backup on a spare host, which does not look for other servers."""
+        raise NotImplementedError
+
     def offline_flags(self, host: Host) -> str:
         """Return the flags with which a command finds the data of a stopped server."""
         return f"-config {host.directory}/cluster.toml -node {host.name}"
@@ -68,6 +76,13 @@ class Setup(Installation):
         host.run(f"setup server -restore {backup} -recovery-file {KERNEL.directory}/recovery.key")
         host.is_set_up = True
         host.token = self.token
+
+    def restore(self, host: Host, backup: Path) -> None:
+        host.run(f"snapshot restore -foreign -recovery-file {KERNEL.directory}/recovery.key {backup}")
+        host.run("setup server")
+
+    def copy(self, host: Host, backup: Path) -> None:
+        self.rebuild(host, backup)
 
     def join(self, host: Host, sponsor: Host) -> None:
         self._set_up(host, f"-token-file {self._join_token(host, sponsor)}")
@@ -169,6 +184,10 @@ class ConsulFlags(Installation):
             self._start(host, "-server")
         else:
             self.bootstrap(host)
+
+    def copy(self, host: Host, backup: Path) -> None:
+        start_agent(host, lambda _: f"agent -server -bootstrap -data-dir {host.directory}/data -encrypt {self._key}")
+        self.restore(host, backup)
 
     def offline_flags(self, host: Host) -> str:
         return f"-config {host.directory}/data/cluster.toml -node {host.name}"

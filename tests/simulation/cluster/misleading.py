@@ -138,6 +138,7 @@ def lose_all_disks(world: World, host: Host) -> None:
     backups.mkdir()
     save = partial(world.servers[0].run, f"snapshot agent -interval 0 -retain 2 -local-path {backups}")
     with world.traffic.suspended(), world.clients.suspended():
+        saved_stamps = world.policies.acknowledged
         for _ in range(2):
             save()
         good = sorted(backups.glob("*.snap"))
@@ -151,7 +152,8 @@ def lose_all_disks(world: World, host: Host) -> None:
         eventually(Invariant.BOUNDED, lambda: require(len(list(backups.glob("*.snap"))) == 4, "none is deleted"), 0)
         _await_output(world.servers[0], "status", "kept 2 that may be from another cluster")
         _await_output(world.servers[0], "history action/bootstrap", "started this cluster")
-        world.servers[0].run(f"snapshot restore -foreign {good[-1]}")
+        with world.policies.recovering(saved_stamps):
+            world.servers[0].run(f"snapshot restore -foreign {good[-1]}")
         world.clients.acknowledged = saved_keys
         world.locks.restored_at = KERNEL.now
         checks.check_convergence(world)
@@ -164,6 +166,7 @@ def lose_disks_in_turn(world: World, host: Host) -> None:
     backup = f"{KERNEL.directory}/before.snap"
     with world.traffic.suspended(), world.clients.suspended():
         saved_keys = list(world.clients.acknowledged)
+        saved_stamps = world.policies.acknowledged
         first, second = [server for server in world.servers if server is not host]
         _unmount(world, [first, second])
         _await_output(first, "status", f"{host.name} has Raft data")
@@ -180,7 +183,8 @@ def lose_disks_in_turn(world: World, host: Host) -> None:
         message = _await_output(first, "status", "raft new-cluster")
         first.run(re.search(r"lictor (operator raft new-cluster -config \S+ -node [\w-]+)", message)[1])
         _await_output(world.servers[0], "history action/bootstrap", "started this cluster")
-        world.servers[0].run(f"snapshot restore -foreign {backup}")
+        with world.policies.recovering(saved_stamps):
+            world.servers[0].run(f"snapshot restore -foreign {backup}")
         world.clients.acknowledged = saved_keys
         world.locks.restored_at = KERNEL.now
         checks.check_convergence(world)

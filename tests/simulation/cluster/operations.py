@@ -128,7 +128,7 @@ def replace(world: World, host: Host) -> None:
     """Lose a host for good, and join another, under its name or a new one."""
     if not _is_dispensable(world, host):
         return
-    _prepare_data_loss(world, host)
+    prepare_data_loss(world, host)
     world.retire(host)
     name = world.random.choice((host.name, host.name, ""))
     address = world.random.choice((host.address, ""))
@@ -144,7 +144,7 @@ def refresh_servers(world: World, target: Host) -> None:
     """Replace all servers in turn, as an autoscaling group does: with one join token, and without any cleanup."""
     if len(world.servers) < 3:
         return
-    _prepare_data_loss(world, world.servers[0])
+    prepare_data_loss(world, world.servers[0])
     absent = [host for host in world.hosts if host not in world.healthy_hosts]
     world.insist(partial(world.installation.create_image, world.a_server()))
     launches_first = world.random.choice((True, True, False))
@@ -187,7 +187,7 @@ def replace_too_early(world: World, host: Host) -> None:
     """Add a replacement for a server that is only unreachable. It is removed, and must return without help."""
     if not host.is_server or len(world.servers) != 3:
         return
-    _prepare_data_loss(world, host)
+    prepare_data_loss(world, host)
     world.inject(world.random.choice((power_loss, pause, isolation)), host, duration_s=None)
     sponsor = world.a_server(besides=host)
     new = world.new_host(is_server=True)
@@ -272,7 +272,7 @@ def absence(world: World, host: Host) -> None:
     checks.check_convergence(world)
 
 
-def _prepare_data_loss(world: World, host: Host) -> None:
+def prepare_data_loss(world: World, host: Host) -> None:
     """Wait until the servers are healthy: Raft survives the loss of one disk, but not of a majority's copies."""
     world.heal([host, *world.servers])
     eventually(Invariant.CONVERGENCE, partial(checks.require_replicated, world, world.servers))
@@ -281,7 +281,7 @@ def _prepare_data_loss(world: World, host: Host) -> None:
 
 def erase_disk(world: World, host: Host) -> None:
     if host.is_server and _is_dispensable(world, host):
-        _prepare_data_loss(world, host)
+        prepare_data_loss(world, host)
         host.power_off()
         shutil.rmtree(host.directory / "data")
         world.registrations.forget(host)
@@ -294,7 +294,7 @@ def damage_disk(world: World, host: Host) -> None:
     """Damage a server's journal. It must repair itself, and report that."""
     if not host.is_server or len(world.servers) < 3:
         return
-    _prepare_data_loss(world, host)
+    prepare_data_loss(world, host)
     (directory,) = host.directory.glob("**/raft")
     if directory.with_name("raft.damaged").exists():  # a second damage within a day needs an operator
         return
@@ -317,7 +317,7 @@ def roll_back_disk(world: World, host: Host) -> None:
         return
     image = shutil.copytree(host.directory, host.directory.with_suffix(".image"))
     sleep(world.random.uniform(1, 15))
-    _prepare_data_loss(world, host)
+    prepare_data_loss(world, host)
     host.power_off()
     others = [server for server in world.servers if server is not host]
     eventually(Invariant.AVAILABILITY, partial(checks.require_replicated, world, others))
@@ -335,7 +335,7 @@ def roll_back_disk(world: World, host: Host) -> None:
 
 def back_up(world: World, host: Host) -> None:
     file = Path(KERNEL.directory, f"{KERNEL.now:.3f}.snap")
-    backup = Backup(file, list(world.clients.acknowledged), world.mesh.is_allowed)
+    backup = Backup(file, list(world.clients.acknowledged), world.mesh.is_allowed, world.policies.acknowledged)
     world.insist(partial(host.run, f"snapshot save {backup.file}"))
     world.backup = backup
 
@@ -346,7 +346,7 @@ def restore(world: World, host: Host) -> None:
         back_up(world, host)
     world.insist(partial(world.watches.change, host))
     world.locks.restored_at = math.inf
-    with world.mesh.changing(), world.clients.suspended():
+    with world.mesh.changing(), world.clients.suspended(), world.policies.recovering(world.backup.stamps):
         world.insist(partial(host.run, f"snapshot restore {world.backup.file}"))
         world.clients.acknowledged = list(world.backup.keys)
         world.mesh.is_allowed = world.backup.is_allowed
@@ -475,6 +475,7 @@ def flip_intention(world: World, host: Host) -> None:
     with world.mesh.changing():
         world.mesh.is_allowed = not world.mesh.is_allowed
         world.insist(partial(change, host))
+    world.attempt_later(world.policies.stamp, host, 0)
     checks.check_calls(world)
 
 

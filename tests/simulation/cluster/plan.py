@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
@@ -21,6 +22,7 @@ from tests.simulation.cluster import (
     outages,
     sizes,
     slowness,
+    wrong_servers,
 )
 from tests.simulation.cluster.installations import ConsulFlags, Installation, Setup
 
@@ -29,6 +31,7 @@ CANDIDATES = 5000
 FAULTS = {fault.__name__: fault for fault in faults.FAULTS}
 OPERATIONS = {operation.__name__: operation for operation in operations.OPERATIONS}
 DISASTERS = {step.__name__: step for step in disasters.STEPS}
+WRONG_SERVERS = {step.__name__: step for step in (*wrong_servers.DISASTERS, *wrong_servers.LAGS)}
 HOST_EVENTS = {event.__name__: event for event in host_events.EVENTS}
 """Steps that ``ways`` and ``replay --steps`` take, but no seed draws."""
 MISLEADING = {step.__name__: step for step in (*misleading.STEPS, *outages.STEPS)}
@@ -52,6 +55,10 @@ CHECKS = {
 """The steps that have no target."""
 DISASTER_SHARE = 0.25
 """The share of the seeds that begin with a recovery from a disaster."""
+WRONG_SERVERS_SHARE = 0.3
+"""The share of the seeds that then meet empty, abandoned or copied servers."""
+LAG_SHARE = 0.2
+"""The share of the seeds in which a server is far behind at some point."""
 SLOW_SHARE = 0.6
 """The share of the seeds that end with a slow cluster."""
 
@@ -75,7 +82,7 @@ class Step(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Step:
         action, target, seed = text.split(":")
-        if action not in FAULTS | OPERATIONS | DISASTERS | HOST_EVENTS | MISLEADING | CHECKS:
+        if action not in FAULTS | OPERATIONS | DISASTERS | WRONG_SERVERS | HOST_EVENTS | MISLEADING | CHECKS:
             raise ValueError(action)
         return cls(action, Target(target), int(seed))
 
@@ -111,7 +118,7 @@ def generate(seed: int) -> Plan:
         heartbeat_s=rng.choice((0.06, 0.15, 0.15, 0.15, 0.15)),
         instances=rng.choice((1, 2)),
         is_finalized=(is_finalized := rng.random() < 0.8),
-        steps=_disaster_steps(seed) + _steps(rng, is_finalized) + _slow_steps(rng),
+        steps=_disaster_steps(seed) + _with_lag(seed, _steps(rng, is_finalized)) + _slow_steps(rng),
     )
 
 
@@ -169,9 +176,24 @@ def _steps(rng: random.Random, is_finalized: bool) -> tuple[Step, ...]:
 def _disaster_steps(seed: int) -> tuple[Step, ...]:
     """They come first: after a rotation of keys, a rebuild would need other commands."""
     rng = random.Random(f"disaster {seed}")
-    if rng.random() >= DISASTER_SHARE:
-        return ()
-    return (Step(rng.choice(list(DISASTERS)), rng.choice((Target.LEADER, Target.FOLLOWER)), rng.randrange(1000)),)
+    steps = []
+    if rng.random() < DISASTER_SHARE:
+        steps.append(_server_step(rng, disasters.STEPS))
+    if rng.random() < WRONG_SERVERS_SHARE:
+        steps += [_server_step(rng, wrong_servers.DISASTERS) for _ in range(rng.choice((1, 1, 2)))]
+    return tuple(steps)
+
+
+def _with_lag(seed: int, steps: tuple[Step, ...]) -> tuple[Step, ...]:
+    rng = random.Random(f"lag {seed}")
+    if rng.random() >= LAG_SHARE:
+        return steps
+    position = rng.randint(0, len(steps))
+    return (*steps[:position], _server_step(rng, wrong_servers.LAGS), *steps[position:])
+
+
+def _server_step(rng: random.Random, kinds: Sequence[Callable[..., None]]) -> Step:
+    return Step(rng.choice(kinds).__name__, rng.choice((Target.LEADER, Target.FOLLOWER)), rng.randrange(1000))
 
 
 def _slow_steps(rng: random.Random) -> tuple[Step, ...]:

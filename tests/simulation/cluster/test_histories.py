@@ -72,6 +72,10 @@ PLANTED = {
     "unconfirmed_tokens": ("3 --steps check_revocation:leader:1", "a deleted token is denied"),
     "endless_waits": ("13 --steps check_lock_holders:leader:5", "holder learns of its loss"),
     "lasting_indexes": ("2 --steps rebuild_cluster:leader:2", "follow a recovered cluster"),
+    "any_cluster": ("5 --steps return_without_disks:leader:1", "a proxy's policy goes back"),
+    "late_successor": ("5 --steps force_recovery:follower:1", "10 s after it reached the servers"),
+    "ignored_cache": ("5 --steps restart_without_quorum:follower:1", "a proxy's policy goes back"),
+    "early_server": ("5 --steps catch_up_slowly:follower:1", "a proxy's policy goes back"),
     "renewed_deadlines": ("13 --steps recurring_stalls:leader:7 check_detection:leader:1", "a dead node fails"),
     "lock_delay_in_log_time": ("13 --steps check_lock_delay:leader:2", "a lock delay has its full length"),
     "evicted_request_ids": ("2 --steps check_retries:leader:1", "a write is applied once"),
@@ -121,6 +125,20 @@ OUTAGES = (
     "2 cut_off_holder:agent:1",
     "28 remove_running_server:follower:1",
     "2 set_up_without_data:leader:1",
+)
+WRONG_SERVERS = (
+    "5 return_without_disks:leader:1",
+    "5 return_without_disks:leader:3",
+    "28 return_without_disks:leader:1",
+    "2 return_without_disks:leader:1",
+    "5 boot_abandoned_majority:leader:1",
+    "28 boot_abandoned_majority:follower:3",
+    "5 restart_without_quorum:follower:1",
+    "28 restart_without_quorum:follower:1",
+    "5 run_drill:leader:1",
+    "28 run_drill:leader:1",
+    "5 catch_up_slowly:follower:1",
+    "28 catch_up_slowly:follower:1",
 )
 SLOWNESS = (
     "slow_disks:leader:9",
@@ -188,6 +206,12 @@ def test_no_automatic_action_is_misled(simulate: Simulate, situation: str) -> No
 
 @pytest.mark.parametrize("situation", OUTAGES)
 def test_everything_follows_the_cluster_after_an_outage(simulate: Simulate, situation: str) -> None:
+    seed, step = situation.split()
+    simulate(f"replay {seed} --steps {step}")
+
+
+@pytest.mark.parametrize("situation", WRONG_SERVERS)
+def test_the_wrong_servers_do_no_more_harm_than_no_servers(simulate: Simulate, situation: str) -> None:
     seed, step = situation.split()
     simulate(f"replay {seed} --steps {step}")
 

@@ -27,6 +27,7 @@ class Invariant(Enum):
     LOCK_DELAY = "safety: a lock delay has its full length"
     REVOCATION = "safety: a deleted token is denied"
     FALSE_ALARM = "safety: a live node does not fail on a slow cluster"
+    POLICY = "safety: a proxy's policy goes back only through the operator's latest recovery"
     NO_GUESS = "safety: nothing irreversible happens on a guess"
     NO_CRASH = "safety: no exception goes unhandled"
     AVAILABILITY = "liveness: hosts that reach a healthy majority work"

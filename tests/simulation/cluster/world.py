@@ -16,6 +16,7 @@ from tests.simulation.cluster.hosts import AGENT, Failed, Fault, Host, Interrupt
 from tests.simulation.cluster.installations import SERVERS_NAME, Installation
 from tests.simulation.cluster.locks import Locks
 from tests.simulation.cluster.mesh import Mesh
+from tests.simulation.cluster.policies import Policies, Stamps
 from tests.simulation.cluster.registrations import Registrations
 from tests.simulation.cluster.slowness import Speeds, speed_up
 from tests.simulation.cluster.traffic import Traffic
@@ -36,6 +37,7 @@ class Backup(NamedTuple):
     """The writes that were acknowledged before it was taken."""
     is_allowed: bool
     """Whether its intention lets ``web`` call ``api``."""
+    stamps: Stamps
 
 
 class World:
@@ -43,6 +45,7 @@ class World:
         self.installation = installation
         self.clients = clients
         self.mesh = Mesh()
+        self.policies = Policies()
         self.traffic = Traffic(self)
         self.watches = Watches()
         self.locks = Locks()
