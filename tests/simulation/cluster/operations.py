@@ -107,7 +107,16 @@ def _accepts_writes(world: World, host: Host) -> bool:
 def leave(world: World, host: Host) -> None:
     if _is_dispensable(world, host):
         host.is_leaving = True
-        _decommission(world, host, is_removed=_succeeds(host, "leave"))
+        is_removed = _succeeds(host, "leave") and not (host.is_server and _may_still_vote(world, host))
+        _decommission(world, host, is_removed=is_removed)
+
+
+def _may_still_vote(world: World, host: Host) -> bool:
+    """``leave`` also succeeds if no quorum has confirmed the removal, and tells the operator to finish it."""
+    try:
+        return host.name in _voters(world.a_server(besides=host))
+    except Failed:
+        return True
 
 
 def _decommission(world: World, host: Host, *, is_removed: bool) -> None:

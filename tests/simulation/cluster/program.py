@@ -32,11 +32,27 @@ class _Datetime(datetime.datetime):
         return datetime.datetime.fromtimestamp(wall_clock(), tz)
 
 
+class _PerProcess:
+    """Stands in for a global object, of which each simulated process needs its own."""
+
+    def __init__(self, kind: type) -> None:
+        self._kind = kind
+        self._instances: dict[int, object] = {}
+
+    def __getattr__(self, name: str) -> object:
+        pid = KERNEL.process.pid
+        if pid not in self._instances:
+            self._instances[pid] = self._kind()
+        return getattr(self._instances[pid], name)
+
+
 def load() -> None:
     """Import all of Lictor, from source: compiled classes cannot be given a stable hash."""
     assert not set(PACKAGES) & sys.modules.keys(), "a module that is already loaded may refer to the real clock"
     install()
     sys.path_hooks.insert(0, _source_finder)
+    listeners = importlib.import_module("node.host.listeners")
+    listeners.LISTENERS = _PerProcess(listeners.Listeners)
     for name in _module_names():
         module = importlib.import_module(name)
         determinism.stabilize_hashes(module)

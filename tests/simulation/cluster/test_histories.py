@@ -42,6 +42,9 @@ FOUND = {
     "the history's jobs crash on the full disk of a server that keeps running": (
         "478510828 --steps full_disk:oldest:436 partial_partition:oldest:471"
     ),
+    "simulated servers that start together share their listening sockets": (
+        "1360001 --steps roll_back_servers:follower:886"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
