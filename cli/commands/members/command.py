@@ -249,7 +249,7 @@ def _wait_for_leader(api: Api) -> None:
     if not wait_until(lambda: _has_leader(api), SEARCH_WAIT_S, LEADER_POLL_S, what="a leader"):
         raise CliError(
             "this agent has not found a leader yet, and keeps looking: check the addresses, and that a majority "
-            "of its cluster's servers is running"
+            "of its cluster's servers is running. If the servers are new, it may refuse them; see: lictor status"
         )
 
 

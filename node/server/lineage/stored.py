@@ -21,6 +21,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """The addresses of the servers that the last recovery has replaced, by name."""
     recovered_at: float = 0.0
     """In seconds since the epoch."""
+    began_empty_at: float = 0.0
+    """Likewise; 0 if the state is from a recovery, or from an older release."""
 
 
 def record_in(store: Store) -> Record:

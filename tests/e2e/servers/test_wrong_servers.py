@@ -219,28 +219,36 @@ async def test_a_drill_gets_no_hosts_and_says_so(dc, tmp_path, capsys):
     await follows(dc)
 
 
-async def test_a_wiped_server_does_not_configure_its_running_sidecar(tmp_path):
+async def first_line(dc, token="", remembered=""):
+    """Open a sidecar's stream at the server."""
     proxy = {"DestinationServiceName": "api", "DestinationServiceID": "api"}
     sidecar = {"Name": "api-sidecar-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
+    url = f"http://{dc.config.node(SERVER).http_endpoint}/v1/agent/connect/proxy/api-sidecar-proxy/stream"
+    await dc.put("/v1/agent/service/register", {"Name": "api", "Port": 80})
+    headers = {"X-Consul-Token": token, LINEAGE_HEADER: remembered}
+    async with dc._session.post(url, json=sidecar, headers=headers) as response:
+        return response.status, (await response.content.readline()).decode()
+
+
+async def test_a_sidecar_that_has_started_without_the_servers_disk_follows_that_disk(dc):
+    await wipe(dc)
+    remembered = json.loads((await first_line(dc))[1])["Lineage"]
+    await mount(dc)
+    assert (await first_line(dc, "", remembered))[0] == 200
+
+
+async def test_a_wiped_server_does_not_configure_its_running_sidecar(tmp_path):
     async with federation(tmp_path, datacenters=1, acl=True) as made:
         dc = made["dc1"]
-        url = f"http://{dc.config.node(SERVER).http_endpoint}/v1/agent/connect/proxy/api-sidecar-proxy/stream"
-
-        async def first_line(token, remembered=""):
-            await dc.put("/v1/agent/service/register", {"Name": "api", "Port": 80})
-            headers = {"X-Consul-Token": token, LINEAGE_HEADER: remembered}
-            async with dc._session.post(url, json=sidecar, headers=headers) as response:
-                return response.status, (await response.content.readline()).decode()
-
         token = (await dc.put("/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "api"}]}))["SecretID"]
-        remembered = json.loads((await first_line(token))[1])["Lineage"]
+        remembered = json.loads((await first_line(dc, token))[1])["Lineage"]
         saved = await backup(dc)
         await wipe(dc)
-        status, text = await first_line(token, remembered)
+        status, text = await first_line(dc, token, remembered)
         assert status >= 500, "a 403 would make the sidecar reject all calls"
         assert "does not have this host's data" in text
         assert SERVER in (await until_finding(dc, SERVER, "hosts-refuse-cluster"))["Text"]
         await dc.put("/v1/snapshot?foreign", saved)
-        status, text = await first_line(token, remembered)
+        status, text = await first_line(dc, token, remembered)
         assert status == 200
-        assert json.loads(text)["Lineage"].startswith(f"{remembered},")
+        assert json.loads(text)["Lineage"].startswith(remembered.partition("~")[0] + ",")
