@@ -37,7 +37,9 @@ def rejected_before(route: Route, earlier: Sequence[Route]) -> Iterator[tuple[Ma
     prefix = route.match.path_prefix
     if not prefix or not route.prefix_rewrite:
         return
-    yield replace(match, path_prefix="", path_regex=re.escape(prefix) + _TRAVERSAL), ""
+    # Without a slash between them, the rest may extend the rewrite's last segment, and a `..` then removes both.
+    extension = "" if prefix.endswith("/") or route.prefix_rewrite.endswith("/") else f"(?:[^/]+{_SLASH})?"
+    yield replace(match, path_prefix="", path_regex=re.escape(prefix) + extension + _TRAVERSAL), ""
     for other in earlier:
         rest = _skipping(route, other.match)
         own, others = ({method.upper() for method in item.methods} for item in (match, other.match))

@@ -56,6 +56,7 @@ def test_the_rules_that_the_proxies_have_read_differently(mesh: PairedMesh) -> N
         ({"QueryParam": [{"Name": "user[0]", "Exact": "ann@example.org"}]}, {"Service": "alt"}),
         ({"PathRegex": r".*/-\w+\.txt"}, {"Service": "alt"}),
         ({"PathPrefix": "/api"}, {"PrefixRewrite": "/"}),
+        ({"PathPrefix": "/old"}, {"PrefixRewrite": "/new"}),
     ]
     router = {"Routes": [{"Match": {"HTTP": match}, "Destination": destination} for match, destination in routes]}
     scenario = Scenario(0)
@@ -73,6 +74,7 @@ def test_the_rules_that_the_proxies_have_read_differently(mesh: PairedMesh) -> N
             get, ("/secret", "//%73ecret", "/;a/secret", "/a%20b", "/c%20d%40e", "/api-docs", "/api-a.txt", "/api/x")
         ),
         get("/resize/https://x/../y?user%5B0%5D=ann%40example.org"),
+        get("/old-docs/../other"),
         get(host="admin"),
         get()._replace(method="DELETE"),
         get()._replace(caller="ops"),

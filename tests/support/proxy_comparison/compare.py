@@ -87,6 +87,7 @@ class Comparison:
                     del seen[pairing]
                 else:
                     seen[pairing].add(usual)
+                    seen[pairing].update(_other_denials(outcome, expected))
             everything = set[Outcome]().union(*seen.values())
             if not (pending := [key for key, outcomes in seen.items() if outcomes != everything]):
                 return ""
@@ -138,6 +139,13 @@ def _as_usual(outcome: Outcome, answer: Answer) -> Outcome | None:
     if answer.fate.is_allowed:
         return outcome._replace(request_headers=comparable(answer.usual.request.headers))
     return None if answer.usual.is_allowed or answer.fate.status == 400 else Outcome(answer.usual.status)
+
+
+def _other_denials(outcome: Outcome, expected: list[Answer]) -> Iterator[Outcome]:
+    """Envoy's 401 may stand for one split's 401, and also for another's 403."""
+    for answer in expected:
+        if outcome == Outcome(401) and answer.fate.status == 401 and not answer.usual.is_allowed:
+            yield Outcome(answer.usual.status)
 
 
 def fulfills(outcome: Outcome, fate: Fate, model: Model) -> bool:
