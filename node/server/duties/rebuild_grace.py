@@ -5,6 +5,7 @@ The operator may have to give each host the new address, and the hosts that were
 
 from __future__ import annotations
 
+from node.server.lineage.stored import lineage_of
 from raftstate.model.rows.catalog import AWAITED_S, SERF_HEALTH, is_awaited
 from raftstate.state.store import Store
 
@@ -16,10 +17,11 @@ class RebuildGrace:
         self._since: dict[str, float] = {}
         """When each awaited agent first missed its deadline."""
 
-    def spares(self, store: Store, node: str, now: float) -> bool:
-        """Whether a node that has missed its deadline stays passing."""
+    def spares(self, store: Store, cluster_id: str, node: str, now: float) -> bool:
+        """Whether a node that has missed its deadline stays passing. A copy has no ancestors, and gets no hosts."""
         check = store.checks.rows.get((node, SERF_HEALTH))
-        if check is not None and is_awaited(check) and now < self._since.setdefault(node, now) + AWAITED_S:
+        may_report = check is not None and is_awaited(check) and len(lineage_of(store, cluster_id)) > 1
+        if may_report and now < self._since.setdefault(node, now) + AWAITED_S:
             return True
         self.forget(node)
         return False

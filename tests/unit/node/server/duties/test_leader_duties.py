@@ -17,6 +17,7 @@ from node.config.settings import Liveness
 from node.errors import NoLeader
 from node.server.duties import leader_duties, liveness
 from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
+from node.server.lineage.stored import Record, storing
 from raftstate.clock import utc_now
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
@@ -124,7 +125,8 @@ async def leader() -> AsyncIterator[Server]:
     await server.duties.stop()
 
 
-def await_agent(server: Server) -> None:
+def await_agent(server: Server, ancestors: tuple[str, ...] = ("lost",)) -> None:
+    server.log.do(storing(Record((*ancestors, server.cluster_id))))
     server.log.do(c.RegisterCheck(Check("n1", "serfHealth", status="passing", output=AWAITED_OUTPUT)))
 
 
@@ -139,6 +141,14 @@ async def test_after_a_rebuild_a_silent_node_passes_for_minutes_but_loses_its_se
         assert server.health == "passing"
         assert "independent" in server.store.sessions.rows
         await asyncio.sleep(NODE_TTL_S + 2)
+        assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_a_copy_fails_the_hosts_of_its_original_in_seconds() -> None:
+    async with leader() as server:
+        await_agent(server, ancestors=())
+        await asyncio.sleep(NODE_TTL_S + 1)
         assert server.health == "critical"
 
 
