@@ -93,7 +93,7 @@ groups:
         expr: 'lictor_finding{code="agent-awaited", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the agent on {{ $labels.node }} has not reported since the cluster was rebuilt. Its services stay in DNS for <duration> after that", action: "lictor status shows the details; if the servers have new addresses, run on {{ $labels.node }}: lictor setup join -join ADDRESS, or without `lictor setup`: lictor join ADDRESS; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+        annotations: {summary: "the agent on {{ $labels.node }} has not reported since the cluster was rebuilt. Its services stay in DNS for <duration> after that", action: "lictor status shows the details; if the servers have new addresses, run on {{ $labels.node }}: lictor setup join -join ADDRESS, or on a host with its own configuration file: lictor join ADDRESS; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingClockSkew
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m

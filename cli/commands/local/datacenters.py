@@ -9,6 +9,7 @@ from cli.commands.local.tables import NODE_COLUMNS, node_row
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.datacenters import PORT_STEP, Datacenters, Target, full_name, plans_of, remove_all, write_plans
 from cli.local.cluster.layout import FEDERATION_KEY, Layout, Plan
+from cli.local.cluster.ownership import discard_plan
 from cli.local.cluster.ports import PortsInUse, free_offset, require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, forget_children
 from cli.terminal.output import echo, note, print_json, print_table
@@ -28,7 +29,7 @@ def create(layout: Layout, plan: Plan, count: int, *, auto_ports: bool) -> None:
         for supervisor in Datacenters(layout).supervisors.values():
             require_free_ports(supervisor.config.nodes.values())
     except UserFacingError as error:
-        remove_all(layout)  # the next attempt may choose other ports
+        remove_all(layout, discard_plan)
         if isinstance(error, PortsInUse):
             raise PortsInUse(f"{error}. For free ports, use -port-offset auto") from None
         raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -50,11 +50,11 @@ def write_plans(layout: Layout, plans: Sequence[Plan]) -> None:
     write_private(layout.directory / FEDERATION_KEY, base64.b64encode(os.urandom(32)) + b"\n")
 
 
-def remove_all(layout: Layout) -> bool:
+def remove_all(layout: Layout, remove_one: Callable[[Layout], bool] = remove) -> bool:
     """Delete what the datacenters have created, and return whether there was anything."""
     datacenters = layout.datacenters.values()
     is_generated = any(datacenter.is_generated for datacenter in datacenters)
-    removed = [remove(datacenter) for datacenter in datacenters]
+    removed = [remove_one(datacenter) for datacenter in datacenters]
     if is_generated:
         (layout.directory / FEDERATION_KEY).unlink()
     with suppress(OSError):  # the user keeps other files there

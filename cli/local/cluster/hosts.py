@@ -14,6 +14,7 @@ from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from node.waiting import polls
+from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow, PartitionedProxy
@@ -78,7 +79,7 @@ class Host:
         try:
             return self.cluster.api(self.node, _API_WAIT_S).operator.partitioned_proxies().fetch()
         except Rejected as error:
-            if error.status != 404:
+            if error.reason not in (NOT_FOUND, UNSUPPORTED):
                 raise
             raise CliError(f"{self.node} runs an older release. First: lictor cluster restart {self.node}") from None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -109,3 +110,23 @@ def test_the_data_of_an_agent_is_removed_unless_an_older_release_has_created_it(
     assert ("lictor-data/server-1/journal" in left_after_removal("lictor-data")) == is_from_0_9
     output = capsys.readouterr()
     assert ("This data was kept" in output.err, "its data removed" in output.out) == (is_from_0_9, not is_from_0_9)
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_a_start_that_finds_a_port_taken_keeps_the_data_of_earlier_runs(has_run):
+    layout, plan = Layout(Path("one")), Plan(1, 0, cluster_offset(1, 0))
+    if has_run:
+        write_plan(layout, plan)
+        start(layout)
+        create("one/data/server-1/journal")
+        layout.config.unlink()
+    with socket.create_server(("127.0.0.1", plan.ports()["server-1"]["http_port"])):
+        assert main(f"cluster up -dir one -servers 1 -clients 0 -port-offset {plan.port_offset}".split()) == 1
+    assert not layout.config.exists()
+    assert Path("one").exists() == Path("one/data/server-1/journal").exists() == has_run
+
+
+def test_the_advice_to_remove_a_cluster_names_its_directory(capsys):
+    write_plan(Layout(Path("my copy")), Plan(1, 0, cluster_offset(1, 0)))
+    assert main(["cluster", "up", "-dir", "my copy", "-ipv6"]) == 2
+    assert "lictor cluster down -remove -dir 'my copy'" in capsys.readouterr().err
