@@ -380,7 +380,7 @@ def test_services_are_registered_from_hcl_and_capitalised_json(tmp_path: Path) -
     (tmp_path / "db.json").write_text('\ufeff{"Service": {"Name": "db", "Port": 5432}}')
     with agent(lambda n, path: (200, b"")) as fake:
         assert run(fake, "services", "register", str(tmp_path / "web.hcl"), str(tmp_path / "db.json")) == 0
-        web, api, db = (json.loads(body) for body in fake.bodies)
+        web, api, db = (json.loads(body) for body in fake.bodies if body)
         assert web == {"name": "web", "port": 80, "Checks": [{"tcp": "a:1"}, {"ttl": "10s"}]}
         assert api["connect"] == {"sidecar_service": {}}
         assert db == {"Name": "db", "Port": 5432}

@@ -45,10 +45,10 @@ def outcomes(ways: Ways, file: Path) -> dict[str, Any]:
 
 def sent(*typed: str) -> list[bytes]:
     """Run a command against an agent that takes everything, and return what it was sent."""
-    with agent(lambda n, path: (200, b"true")) as fake:
+    with agent(lambda n, path: (403, b"") if path.startswith("/v1/catalog/services") else (200, b"true")) as fake:
         if main([*typed, "-http-addr", fake.address, "-wait", "300ms"]) != 0:
             raise CliError("refused")
-        return fake.bodies
+        return [body for body in fake.bodies if body]
 
 
 @pytest.fixture
