@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from cli.commands.local import faults
-from cli.errors import UsageError
+from cli.errors import OutcomeUnknown, UsageError
 from cli.local.cluster.processes import DEAD, RUNNING
 from cli.local.cluster.slowness import Slowness
 from cli.local.cluster.supervisor import Supervisor
@@ -87,3 +87,17 @@ def test_only_servers_and_existing_links_can_be_slow_within_limits(cluster):
     for slowness in (Slowness(delay_s=1.0), Slowness(bits_per_s=1e6)):
         with pytest.raises(UsageError, match="only one server"):
             cluster.slow_down({"s1": slowness})
+
+
+def test_a_request_that_a_starting_node_has_queued_for_too_long_is_repeated(cluster):
+    errors = [OutcomeUnknown("timed out")]
+    api = cluster.api
+
+    def starting(name, wait_s):
+        if errors:
+            raise errors.pop()
+        return api(name, wait_s)
+
+    cluster.api = starting
+    cluster.slow_down({"s1": Slowness(disk_s=1.0)})
+    assert cluster.sent["s1"] == (1.0, [])
