@@ -46,7 +46,7 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
 def cause_of(decision: Decision | None, port: str = "") -> RefusalCause:
     """Return the facts about a denied call to a named port that a diagnosis uses."""
     if decision is None:
-        return NO_CAUSE
+        return RefusalCause(port=port) if port else NO_CAUSE
     kind = ""
     if decision.jwt_reply is not None:
         kind = decision.jwt_reply.refusal_kind
