@@ -13,6 +13,9 @@ from node.config.settings import NodeConfig
 from node.host.data_dir import DataDir
 from node.host.listeners import LISTENERS, Endpoint
 
+RESOLVER_PORT = 53
+"""A starting node may send its own lookups here. A refusal lets the resolver try its next server at once."""
+
 
 def http_endpoints(node: NodeConfig) -> list[Endpoint]:
     """Return those of plain HTTP, except for the container address, which may not exist yet."""
@@ -40,6 +43,6 @@ def _endpoints(kind: str, hosts: Sequence[str], port: int, listed: Sequence[str]
 def bind_early(node: NodeConfig) -> None:
     """Let clients wait for a node that restarts. A first start may wait for its cluster, so it refuses them."""
     if os.path.exists(DataDir(node.data_dir).lock_file):
-        dns = dns_endpoints(node)
+        dns = dns_endpoints(node) if node.dns_port != RESOLVER_PORT else []
         udp = [endpoint._replace(type=socket.SOCK_DGRAM) for endpoint in dns]
         LISTENERS.bind_early([*http_endpoints(node), *https_endpoints(node), *dns, *udp])

@@ -10,8 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.config.endpoints import dns_endpoints, http_endpoints, https_endpoints
+from node.config.endpoints import bind_early, dns_endpoints, http_endpoints, https_endpoints
+from node.config.file import load_config
 from node.host import listeners as module
+from node.host.data_dir import DataDir
 from node.host.ipv6 import HAS_IPV6
 from node.host.listeners import Endpoint, Listeners
 from node.host.sockets import ANY_IPV4, bound_socket
@@ -140,3 +142,15 @@ def test_the_ipv6_wildcard_includes_ipv4_unless_the_list_names_that(hosts: list[
     node.configure_mock(https_address="::", container_address="")
     for endpoints in (http_endpoints(node), https_endpoints(node), dns_endpoints(node)):
         assert [item.host for item in endpoints if item.with_ipv4] == ["::"] * with_ipv4
+
+
+@pytest.mark.parametrize(("dns_port", "kinds"), [(8600, {"http", "dns"}), (53, {"http"})])
+def test_a_start_does_not_hold_the_queries_of_its_own_resolver(dns_port, kinds, tmp_path, monkeypatch) -> None:
+    (tmp_path / "cluster.toml").write_text(f'[nodes.n]\nrole = "server"\ndns_port = {dns_port}\nhttp_port = 8500\n')
+    node = load_config(tmp_path / "cluster.toml").nodes["n"]
+    (lock := DataDir(node.data_dir).lock_file).parent.mkdir(parents=True)
+    lock.touch()
+    bound: list[Endpoint] = []
+    monkeypatch.setattr(module.LISTENERS, "bind_early", bound.extend)
+    bind_early(node)
+    assert {endpoint.kind for endpoint in bound} == kinds
