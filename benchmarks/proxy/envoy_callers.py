@@ -27,7 +27,8 @@ from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
 from tests.support.apps.threads import serving
 from tests.support.envoy.permissions import App, Caller, Sidecars, rules
-from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
+from tests.support.nodes.agent_process import LICTOR
+from tests.support.nodes.dev_agent import dev_agent, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 

@@ -63,7 +63,8 @@ async def test_apply_is_idempotent_and_an_export_reproduces_the_state_elsewhere(
         code, text = await shell.type("apply", "-f", str(mesh), "--dry-run", "-detailed-exitcode")
         assert (code, "7 to add, 0 to change, 0 to delete." in text) == (2, True), text
         code, text = await shell.type("apply", "-f", str(mesh))
-        output, _ = text.split("To undo it: ")  # the shell appends standard error
+        output, notes = text.split("Warning: ")  # the shell appends standard error
+        assert ("db has no instance 'db-1'" in notes, "To undo it: " in notes) == (True, True), text
         assert (code, output.splitlines()[-1]) == (0, "Applied."), text
         assert await shell.type("apply", "-f", str(mesh)) == (0, "Nothing to do: the cluster matches the files.\n")
 
