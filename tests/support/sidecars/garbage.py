@@ -31,7 +31,8 @@ def nothing_left_to_the_collector() -> Iterator[None]:
     gc.disable()
     try:
         yield
-        assert left_to_the_collector() == Counter()
+        left = left_to_the_collector()
+        assert not left, left
     finally:
         gc.enable()
 
