@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import json
 import string
+from types import SimpleNamespace
 from typing import Any
 
 from dnslib import DNSRecord
@@ -14,6 +15,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from multidict import CIMultiDict, MultiDict
 
+from node.agent.streams.deregistered import DeregisteredSidecars
 from node.api.dns.answers import Zone
 from node.api.dns.edns import REQUEST_MAX, UDP_PLAIN_MAX
 from node.api.dns.instances import Instances, target_of
@@ -173,6 +175,7 @@ class _Local:
 
 class _Agent:
     local = _Local()
+    streams = SimpleNamespace(traffic=SimpleNamespace(deregistered=DeregisteredSidecars()))
 
 
 JSON = st.recursive(

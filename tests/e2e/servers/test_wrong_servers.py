@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
+from node.host.join_addresses import save_join_addresses
 from node.server.lineage import recoveries
 from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.model.proxy.sidecar_headers import LINEAGE_HEADER
@@ -211,7 +212,7 @@ async def test_a_drill_gets_no_hosts_and_says_so(dc, tmp_path, capsys):
         assert f"still runs on {SERVER} at 127.0.0.1:" in capsys.readouterr().err
         await dc.stop(SERVER)
         await eventually(lambda: not link(dc).known_leader)
-        dc.nodes[CLIENT].member.look_for_servers_at([node.rpc_endpoint])
+        save_join_addresses(dc.config.host_directory, [node.rpc_endpoint])
         await until_finding(spare, SERVER, "hosts-refuse-cluster")
     finally:
         await spare.stop()
