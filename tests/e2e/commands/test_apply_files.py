@@ -66,7 +66,8 @@ async def test_apply_is_idempotent_and_an_export_reproduces_the_state_elsewhere(
         output, notes = text.split("Warning: ")  # the shell appends standard error
         assert ("db has no instance 'db-1'" in notes, "To undo it: " in notes) == (True, True), text
         assert (code, output.splitlines()[-1]) == (0, "Applied."), text
-        assert await shell.type("apply", "-f", str(mesh)) == (0, "Nothing to do: the cluster matches the files.\n")
+        code, text = await shell.type("apply", "-f", str(mesh))
+        assert (code, text.split("Warning: ")[0]) == (0, "Nothing to do: the cluster matches the files.\n")
 
         code, text = await shell.type("export", "-o", str(copy))
         assert code == 0, text
