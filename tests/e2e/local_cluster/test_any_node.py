@@ -111,7 +111,8 @@ def test_a_partition_outlasts_restarts_until_the_advised_command():
     for name in ("server-1", "client-1"):
         lictor(f"cluster kill {name}")
         lictor(f"cluster start {name}")
-    wait_until(lambda: "lictor cluster heal" in lictor("status -wait 2s -http-addr client-1", None))
+    wait_until(lambda: "undo it: lictor cluster status" in lictor("status -wait 2s -http-addr client-1", None))
+    assert "lictor cluster heal" in lictor("cluster status", None)
     subprocess.run([*LICTOR, "cluster", "heal"], check=True)
     lictor("kv put -wait 60s -http-addr client-1 color blue")
 
