@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from node.observability.diagnosis.catalog.cluster import QUORUM_LOST
 from tests.support.diagnosis.advice import Advice, command_name, commands_in
 from tests.support.envoy.sidecars import ENVOY, register_sidecar, stand
 from tests.support.nodes.processes import Mesh, running
@@ -60,11 +61,15 @@ def declared(mesh: Mesh) -> Any:
 def test_cluster_up_and_resume_restore_the_quorum(lictor: Mesh) -> None:
     before, clients = declared(lictor), [lictor.supervisor.process(name) for name in ("client-1", "client-2")]
     lictor.cluster("kill", "server-1")
-    assert "recover" in lictor.lictor(*advised(of_status(lictor), "operator raft recover")).stdout
-    resume, directory = advised(of_status(lictor), "cluster resume"), ("-dir", str(lictor.layout.directory))
+    recover = advised(lambda: [QUORUM_LOST.remedy], "operator raft recover")  # never advised for a local cluster
+    assert "recover" in lictor.lictor(*recover).stdout
+    directory = ("-dir", str(lictor.layout.directory))
     lictor.lictor(*advised(of_status(lictor), "cluster up"), *directory)
     lictor.supervisor.pause("server-1")
-    assert lictor.lictor(*resume, *directory).stdout == "Resumed server-1\n"
+    status = lictor.lictor(*advised(of_status(lictor), "cluster status"), *directory, may_fail=True)
+    assert "lictor cluster resume" in status.stdout + status.stderr
+    assert lictor.lictor("cluster", "resume", *directory).stdout == "Resumed server-1\n"
+    await_gone(of_status(lictor), "cluster status")
     await_gone(of_status(lictor), "cluster up")
     assert declared(lictor) == before
     assert [lictor.supervisor.process(name) for name in ("client-1", "client-2")] == clients
