@@ -196,7 +196,7 @@ def _read_acls(reader: _Reader, content: Content, *, with_tokens: bool) -> None:
 def _builtin_rules(reader: _Reader, policies: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield the names and rules of the built-in policies and the templates.
 
-    Where those rules are not valid here, such as Consul 1.17's with ``identity``, Lictor's own stand in.
+    If those rules are not valid here, such as Consul 1.17's with ``identity``, this uses Lictor's own.
     """
     for row in policies:
         details = reader.rows(POLICY, reader.api.acl.policies.by_id(row["ID"]), name_of(row)) or row
