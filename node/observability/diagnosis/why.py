@@ -155,6 +155,10 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
         reported = [item for item in reported if (_concerns(path, item.streak) if item.streak else is_affected)]
         if path.verdict.by_request:  # the permissions allow this request, so they have denied other ones
             reported = [item for item in reported if item.cause != "denied" or item.streak]
+        if any(share.failover for share in path.shares):  # a standby target has denied other requests
+            reported = [
+                item for item in reported if item.cause != "denied" or item.subject.service == path.verdict.service
+            ]
     yield from (item for item in reported if item.streak and item.streak.entry)
     for finding in (*rules.current_failures(evidence, path), *reported):
         ports = _failing_ports(diagnosis, finding)

@@ -264,14 +264,35 @@ def test_a_denial_names_the_failover_service() -> None:
     assert found.remedy == "lictor intentions create -from web -to backup"
 
 
-def test_the_denials_of_other_requests_do_not_block_an_allowed_one() -> None:
+def _denials_by(service: str) -> dict[str, Any]:
     now = time.time()
-    streak = FailureStreak("intention-denied", "denied", 403, INBOUND, "", "web", "api", 50, 50, now - 20, now)
+    streak = FailureStreak("intention-denied", "denied", 403, INBOUND, "", "web", service, 50, 50, now - 20, now)
     observed = {"Failures": [msgspec.to_builtins(streak)]}
-    traffic = meshes.traffic([meshes.refused("web", "api", 5.0)])
+    traffic = meshes.traffic([meshes.refused("web", service, 5.0)])
     traffic["Sidecars"] = [
-        {"Service": "api", "Instance": "api-1", "Node": "n2", "Ready": True, "Observations": observed}
+        {"Service": service, "Instance": f"{service}-1", "Node": "n2", "Ready": True, "Observations": observed}
     ]
+    return traffic
+
+
+@pytest.mark.parametrize(("active", "cause"), [("api", "route"), ("backup", "denied")])
+def test_a_failover_targets_denials_block_a_request_only_while_it_goes_there(active: str, cause: str) -> None:
+    keys = (frozenset({API.key}), frozenset({("n3", "backup-1")}))
+    path = Path(
+        "web",
+        "front",
+        callers=(WEB,),
+        callees=(API,),
+        routed_to=("api", "backup"),
+        shares=(Share(100, "api", keys[0] | keys[1], failover=keys),),
+        verdict=Verdict(service=active),
+        request=("GET", "/public"),
+    )
+    assert explain(path, traffic=_denials_by("backup")).cause == cause
+
+
+def test_the_denials_of_other_requests_do_not_block_an_allowed_one() -> None:
+    traffic = _denials_by("api")
     path = Path("web", "api", callers=(WEB,), callees=(API,), verdict=Verdict(by_request=True))
     assert explain(path, traffic=traffic).cause == "denied"
     assert explain(replace(path, request=("GET", "/public")), traffic=traffic).cause == "nothing"
