@@ -15,6 +15,7 @@ from node.config.input.scalars import go_bool, whole_number
 from node.processes.kubernetes import pod_settings as pods
 from node.processes.kubernetes.annotations import INJECTED_LABEL, PREFIX, SERVICE_ANNOTATION, Annotations, Invalid
 from node.processes.kubernetes.pod_settings import AppProbe, PodSettings, Upstream
+from node.processes.kubernetes.probe_redirects import ignored_probe_fields, named_port, redirect_probes
 from node.processes.kubernetes.resources import resources_of
 from proxy.redirect import values
 from raftstate.model.rows.ports import PORTS_MAX, ServicePort, numbered_port, port_name_problem, ports_from_pairs
@@ -23,18 +24,8 @@ from raftstate.model.values.pods import SIDECAR_CONTAINER
 
 Json = dict[str, Any]
 TOKEN_TTL_S = 3600
-HOOK_TIMEOUT_S = 24 * 3600
-"""The kubelet limits a hook only by the pod's grace period."""
 _UPSTREAM = re.compile(r"([\w-]+)(?:\.svc(?:\.([\w-]+)\.(dc|peer))?)?:([0-9]{1,5})(?::([\w-]+))?", re.ASCII)
 _RESTRICTED = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True}
-_ACTION_FIELDS = {
-    "httpGet": {"host", "port", "path", "scheme", "httpHeaders"},
-    "tcpSocket": {"host", "port"},
-    "grpc": {"port", "service"},
-}
-"""The probes and hooks that the sidecar runs, and their fields. A newer field may ask for TLS or HTTP/2."""
-_PLAIN_VALUES = (None, "", "HTTP1", "Plaintext")
-"""With these, a newer field asks for what the sidecar does anyway."""
 
 
 @dataclass(frozen=True)
@@ -70,13 +61,15 @@ def mutate(pod: Json, injection: Injection, secret: str) -> tuple[list[Json], li
     if not is_requested and (reason := _exemption(spec)):
         return [], [f"this pod gets no sidecar, because {reason}"]
     _require_injectable(spec, containers)
-    settings = _settings(spec, annotations, injection.cluster, dict(_redirect_probes(containers, secret)))
+    probe_warnings = list(ignored_probe_fields(containers))
+    settings = _settings(spec, annotations, injection.cluster, dict(redirect_probes(containers, secret)))
     if annotations.get("enable-metrics", go_bool, injection.serves_metrics):
         settings = msgspec.structs.replace(settings, metrics_port=_metrics_port(annotations, settings, containers))
     _add_upstream_variables(containers, settings.upstreams)
     resources, warnings = resources_of(annotations, injection.resources)
     spec["initContainers"][:0] = _containers(settings, injection.image, resources)
     spec["volumes"] = [*spec.get("volumes", ()), *_volumes(injection)]
+    warnings += probe_warnings
     warnings += [f"Lictor ignores the annotation {name}" for name in annotations.unread()]
     if settings.service != _account(spec):
         warnings.append(f"{PREFIX}connect-service applies only if the pod's service account has that identity")
@@ -116,11 +109,12 @@ def _adopt_later_containers(spec: Json, containers: Sequence[Json], secret: str)
     apps = [item for item in spec["containers"] if item not in own]
     _require_free_ports(apps, [upstream.port for upstream in settings.upstreams], protocols=("TCP",))
     _add_upstream_variables(others, settings.upstreams)
-    if probes := dict(_redirect_probes(others, secret)):
+    probe_warnings = list(ignored_probe_fields(others))
+    if probes := dict(redirect_probes(others, secret)):
         settings = msgspec.structs.replace(settings, probes=settings.probes | probes)
         for variable in variables:
             variable["value"] = _encode(settings)
-    return list(_user_problems(spec, others))
+    return [*_user_problems(spec, others), *probe_warnings]
 
 
 def _exemption(spec: Json) -> str:
@@ -229,20 +223,10 @@ def _uids(text: str) -> tuple[int, int]:
     return values.uid_range(text)
 
 
-def _named_port(text: str, declared: Sequence[Json]) -> tuple[str, int]:
-    """Return the name and number of a container's port, which is given by either."""
-    for port in declared:
-        if text in (port.get("name"), str(port["containerPort"])):
-            return port.get("name") or f"port-{text}", port["containerPort"]
-    if not (text.isascii() and text.isdigit()):
-        raise ValueError("a port number, or the name of a container's port")
-    return f"port-{text}", int(text)
-
-
 def _service_port(text: str, declared: Sequence[Json]) -> ServicePort:
     """Parse ``PORT``, or ``PORT:NUMBER`` if callers dial the mesh name at another number."""
     port, _, dialed = text.partition(":")
-    return ServicePort(*_named_port(port, declared), virtual_port=whole_number(dialed) if dialed else msgspec.UNSET)
+    return ServicePort(*named_port(port, declared), virtual_port=whole_number(dialed) if dialed else msgspec.UNSET)
 
 
 def _upstream(text: str) -> Upstream:
@@ -268,44 +252,6 @@ def _upstream_variables(upstreams: Sequence[Upstream]) -> Iterator[Json]:
     for name, port in ports.items():
         yield {"name": f"{name}_CONNECT_SERVICE_HOST", "value": "127.0.0.1"}
         yield {"name": f"{name}_CONNECT_SERVICE_PORT", "value": str(port)}
-
-
-def _redirect_probes(containers: Sequence[Json], secret: str) -> Iterator[tuple[str, AppProbe]]:
-    """Point the containers' network probes and hooks at the sidecar, and yield what it must run for each path."""
-    for container in containers:
-        for name in ("startupProbe", "readinessProbe", "livenessProbe"):
-            probe = container.get(name, {})
-            yield from _redirect(container, name, probe, "/probes", probe.get("timeoutSeconds", 1))
-        for name in ("postStart", "preStop"):
-            hook = container.get("lifecycle", {}).get(name, {})
-            if "httpGet" in hook:
-                yield from _redirect(container, name, hook, f"/hooks/{secret}", HOOK_TIMEOUT_S)
-
-
-def _redirect(
-    container: Json, name: str, handler: Json, prefix: str, timeout_s: int
-) -> Iterator[tuple[str, AppProbe]]:
-    kind = next((kind for kind in _ACTION_FIELDS if kind in handler), "")
-    if not kind or handler[kind].get("host"):  # one with a host is not sent to the pod
-        return
-    if handler[kind]["port"] == pods.PROBE_PORT:  # an earlier call has redirected it
-        return
-    action = handler.pop(kind)
-    if unknown := [key for key in action if key not in _ACTION_FIELDS[kind] and action[key] not in _PLAIN_VALUES]:
-        raise Invalid(
-            f"the sidecar cannot run the {name} of {container['name']} with {kind}.{unknown[0]}: "
-            "remove that field, or use exec"
-        )
-    path = f"{prefix}/{container['name']}/{name}"
-    try:
-        _, port = _named_port(str(action["port"]), container.get("ports", ()))
-    except ValueError as error:
-        raise Invalid(f"the port in the {name} of {container['name']} must be {error}") from None
-    handler["httpGet"] = {"path": path, "port": pods.PROBE_PORT}
-    scheme = {"httpGet": action.get("scheme", "HTTP").lower(), "tcpSocket": "tcp"}.get(kind, kind)
-    headers = tuple((item["name"], item["value"]) for item in action.get("httpHeaders", ()))
-    target = action.get("path") or action.get("service") or ""
-    yield path, AppProbe(scheme, port, target, headers, timeout_s)
 
 
 def _encode(settings: PodSettings) -> str:

@@ -191,7 +191,6 @@ def test_a_hook_runs_through_the_sidecar_at_a_path_that_cannot_be_guessed() -> N
         (pod(ports=[{"containerPort": 20000}]), "port 20000"),
         (pod(readinessProbe={"tcpSocket": {"port": "missing"}}), "readinessProbe of app"),
         (pod(livenessProbe={"grpc": {"port": 80, "mode": "TLS"}}), "livenessProbe of app with grpc.mode"),
-        (pod(lifecycle={"preStop": {"httpGet": {"port": 80, "protocol": "HTTP2"}}}), "httpGet.protocol"),
         (pod({"connect-inject": "yes"}), "true or false"),
         (pod({"transparent-proxy": "false"}), "transparent proxy"),
         (pod({"connect-service": "a,b"}), "one name"),
@@ -207,6 +206,14 @@ def test_a_hook_runs_through_the_sidecar_at_a_path_that_cannot_be_guessed() -> N
 def test_a_pod_that_cannot_work_is_rejected_with_the_reason(original: Json, reason: str) -> None:
     response = review(original)
     assert (response["allowed"], reason in response["status"]["message"]) == (False, True), response
+
+
+def test_a_probe_field_that_the_app_may_not_need_is_ignored_with_a_warning() -> None:
+    original = pod(lifecycle={"preStop": {"httpGet": {"port": 80, "protocol": "HTTP2"}}})
+    response = review(original)
+    assert response["allowed"]
+    assert [text for text in response["warnings"] if "preStop of app with httpGet.protocol, and ignores" in text]
+    assert [probe.port for path, probe in injected(original)[1].probes.items() if path.endswith("preStop")] == [80]
 
 
 async def test_an_http_probe_follows_the_kubelets_rules() -> None:
