@@ -35,9 +35,10 @@ def test_calls_are_balanced_across_hosts(mesh):
 
 
 def test_any_node_answers(mesh):
-    assert mesh.clients[0].api.request("PUT", "/v1/kv/color", "blue").json()
-    for node in mesh.nodes.values():
-        assert node.api.get("/v1/kv/color?raw").text == "blue"
+    for name, writer in mesh.nodes.items():
+        assert writer.api.request("PUT", "/v1/kv/last-writer", name).json()
+        for reader in mesh.nodes.values():
+            assert reader.api.get("/v1/kv/last-writer?raw").text == name
 
 
 def test_the_catalog_intentions_and_ca_root_survive_the_leader(mesh):
