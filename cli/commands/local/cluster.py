@@ -22,7 +22,6 @@ from cli.commands.local.reports import (
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
-    dir_argument_of,
     federation_of,
     has_token,
     layout_of,
@@ -61,9 +60,7 @@ def status(args: Args) -> int:
         watch(supervisors_of(args), as_json=args.boolean("json"))
         return 0
     if federation := federation_of(args):
-        return datacenter_commands.status(
-            federation, dir_argument_of(federation.layout), as_json=args.boolean("json")
-        )
+        return datacenter_commands.status(federation, federation.layout.dir_argument, as_json=args.boolean("json"))
     supervisor = supervisor_of(args)
     nodes = supervisor.status(asks_clients=args.boolean("json")) + supervisor.unmanaged_voters()
     workloads = with_node_health(supervisor, nodes, mesh_of(supervisor).status())
@@ -81,7 +78,7 @@ def status(args: Args) -> int:
         for name in (name for name, state in states.items() if state == UNMANAGED):
             note(f"{name} votes, but is not in the file. If it is gone: lictor operator raft remove-peer -id {name}")
         note_edits(supervisor.layout)
-        heal_command = f"lictor cluster heal{dir_argument_of(supervisor.layout)}"
+        heal_command = f"lictor cluster heal{supervisor.layout.dir_argument}"
         for name, slowness in supervisor.slow_servers().items():
             note(f"{name} is slow: {slowness}. To undo it: {heal_command}")
         for fault in CallFaults(supervisor).current():
@@ -147,7 +144,7 @@ def _start(args: Args) -> None:
 
 def _note_not_started(supervisor: Supervisor, name: str, label: str) -> None:
     if supervisor.state(name) == PAUSED:
-        echo(f"{label} is paused. Next: lictor cluster resume {name}{dir_argument_of(supervisor.layout)}")
+        echo(f"{label} is paused. Next: lictor cluster resume {name}{supervisor.layout.dir_argument}")
     else:
         echo(f"{label} is already running.")
 

@@ -11,7 +11,6 @@ from cli.commands.local.leaders import Elections, with_current_roles, with_forme
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
-    dir_argument_of,
     federation_of,
     layout_of,
     supervisor_of,
@@ -246,7 +245,7 @@ def heal(args: Args) -> None:
     for state, word, verb in ((DEAD, "down", "start"), (PAUSED, "paused", "resume")):
         targets = [(supervisor, name) for supervisor in supervisors for name in _processes_in(state, supervisor)]
         if names := [full_name(target) if federation else target[1] for target in targets]:
-            command = f"lictor cluster {verb} {' '.join(names)}{dir_argument_of(layout_of(args))}"
+            command = f"lictor cluster {verb} {' '.join(names)}{layout_of(args).dir_argument}"
             remaining.append(f"Still {word}: {', '.join(names)}. Next: {command}")
     links = "; links return within a few seconds" if federation else ""
     echo(f"Healed: {'the running' if remaining else 'all'} nodes can reach each other{links}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cli.commands.local.selection import dir_argument_of, directory_of, targets_of
+from cli.commands.local.selection import directory_of, targets_of
 from cli.local.cluster.hosts import Host
 from cli.local.cluster.processes import RUNNING
 from cli.terminal.flags import Args, Flag
@@ -45,7 +45,7 @@ def unaffected(args: Args, verb: str) -> list[str]:
             notes += _left_alone(label, host, verb)
         elif host.node in named:
             notes += _only_agent(
-                label, host, named, f"lictor cluster {verb} -host {label}{dir_argument_of(directory_of(args))}"
+                label, host, named, f"lictor cluster {verb} -host {label}{directory_of(args).dir_argument}"
             )
     return notes
 

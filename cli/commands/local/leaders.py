@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from cli.commands.local.selection import dir_argument_of, federation_of, layout_of, supervisor_of
+from cli.commands.local.selection import federation_of, layout_of, supervisor_of
 from cli.local.cluster.events import leads
 from cli.local.cluster.processes import DEAD, PAUSED
 from cli.local.cluster.supervisor import FOLLOWER, LEADER, Supervisor, leader_among
@@ -64,7 +64,7 @@ class Elections:
 
     def __init__(self, args: Args, resolved: Args) -> None:
         """``resolved`` is the result of `with_current_roles`."""
-        self._directory = dir_argument_of(layout_of(args))
+        self._directory = layout_of(args).dir_argument
         roles = _named_roles(args) if sys.stdout.isatty() else ()
         self._leaders = {resolved.positional[position]: item for position, role, item in roles if role == LEADER}
         """By the display name of the leader that is hit."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 
-from cli.commands.local.selection import dir_argument_of
 from cli.local.cluster.edits import edited_parts
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.mesh import Mesh, WorkloadStatus
@@ -45,9 +44,9 @@ def note_stopped(supervisor: Supervisor, states: Mapping[str, str]) -> None:
     layout = supervisor.layout
     paused = [name for name, state in states.items() if state == PAUSED]
     if dead := [name for name, state in states.items() if state == DEAD]:
-        note(f"To start {_stopped_label(supervisor.names, dead, 'dead')}: lictor cluster up{dir_argument_of(layout)}")
+        note(f"To start {_stopped_label(supervisor.names, dead, 'dead')}: lictor cluster up{layout.dir_argument}")
     if paused:
-        command = f"lictor cluster resume {' '.join(paused)}{dir_argument_of(layout)}"
+        command = f"lictor cluster resume {' '.join(paused)}{layout.dir_argument}"
         note(f"To resume {_stopped_label(supervisor.names, paused, 'paused')}: {command}")
 
 
@@ -58,7 +57,7 @@ def _stopped_label(nodes: Sequence[str], names: Sequence[str], state: str) -> st
 def note_partition(supervisor: Supervisor) -> None:
     """Print which nodes are cut off, and how to undo that."""
     if partitioned := supervisor.partitioned_nodes():
-        heal_command = f"lictor cluster heal{dir_argument_of(supervisor.layout)}"
+        heal_command = f"lictor cluster heal{supervisor.layout.dir_argument}"
         others = "hosts, with their calls" if supervisor.has_host_partition() else "nodes"
         note(f"Partitioned from the other {others}: {', '.join(partitioned)}. To undo it: {heal_command}")
 
@@ -67,7 +66,7 @@ def note_edits(layout: Layout) -> None:
     """Say that the cluster does not follow its file. Applying that unasked could, for example, lift a denial."""
     if parts := edited_parts(layout):
         file = os.path.relpath(layout.config)
-        command = f"lictor cluster up -config {file}{dir_argument_of(layout)}"
+        command = f"lictor cluster up -config {file}{layout.dir_argument}"
         note(f"Note: {file} differs from the cluster in {name_list(parts)}. To apply it: {command}")
 
 
@@ -79,7 +78,7 @@ def wait_for_nodes(supervisor: Supervisor, names: list[str]) -> None:
     note_partition(supervisor)
     if missing and not supervisor.leader():
         verb = "start" if any(supervisor.state(name) == DEAD for name in missing) else "resume"
-        next_command = f"lictor cluster {verb} {' '.join(missing)}{dir_argument_of(supervisor.layout)}"
+        next_command = f"lictor cluster {verb} {' '.join(missing)}{supervisor.layout.dir_argument}"
         echo(f"No leader yet: a majority of the servers must be running. Next: {next_command}")
 
 

@@ -119,9 +119,9 @@ class Datacenters:
             if sum(link["State"] == "up" for links in self.links().values() for link in links) >= expected:
                 return
         raise CliError(
-            f"the datacenters are not linked after {READY_TIMEOUT_S:.0f} s. See: lictor cluster status; "
-            "lictor cluster logs server-1.dc2. A datacenter that was removed with force-leave stays removed "
-            "until you run lictor join -wan"
+            f"the datacenters are not linked after {READY_TIMEOUT_S:.0f} s. {self.layout.advice_to_look}; "
+            f"lictor cluster logs server-1.dc2{self.layout.dir_argument}. A datacenter that was removed with "
+            "force-leave stays removed until you run lictor join -wan"
         )
 
 

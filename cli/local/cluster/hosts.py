@@ -43,7 +43,8 @@ class Host:
         workloads = self.processes(RUNNING, PAUSED)
         agent = [self.node] if cluster.state(self.node) != DEAD else []
         if not (agent or workloads or verb == "stop"):
-            raise CliError(f"nothing runs on {self.node}. Start it: lictor cluster start -host {self.node}")
+            command = f"lictor cluster start -host {self.node}{cluster.layout.dir_argument}"
+            raise CliError(f"nothing runs on {self.node}. Start it: {command}")
         failed = dict.fromkeys([*self.failed_workloads(), *workloads])
         cluster.write_file(cluster.layout.failed_host(self.node), json.dumps(list(failed)))
         if verb == "kill":
@@ -81,7 +82,8 @@ class Host:
         except Rejected as error:
             if error.reason not in (NOT_FOUND, UNSUPPORTED):
                 raise
-            raise CliError(f"{self.node} runs an older release. First: lictor cluster restart {self.node}") from None
+            command = f"lictor cluster restart {self.node}{self.cluster.layout.dir_argument}"
+            raise CliError(f"{self.node} runs an older release. First: {command}") from None
 
     def running_instances(self) -> list[str]:
         """Return the declared instances and gateways whose proxies run."""
@@ -129,7 +131,7 @@ def wait_for_proxies(clusters: Sequence[Supervisor]) -> None:
             if not (pending := _unconfirmed(host)):
                 break
         else:
-            raise CliError(f"{', '.join(pending)} did not confirm the change. See: lictor cluster status")
+            raise CliError(f"{', '.join(pending)} did not confirm the change. {host.cluster.layout.advice_to_look}")
 
 
 def _unconfirmed(host: Host) -> list[str]:

@@ -235,7 +235,7 @@ class Resizer:
         """Return a client for a server that stays."""
         staying = [name for name in self._cluster.connected_nodes() if name not in self.changes.removed]
         if not staying:
-            raise CliError("the servers have lost their quorum. See: lictor cluster status")
+            raise CliError(f"the servers have lost their quorum. {self._layout.advice_to_look}")
         return self._cluster.api(staying[0], _API_WAIT_S)
 
     def _wait_for_vote(self, name: str) -> None:

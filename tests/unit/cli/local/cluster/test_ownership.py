@@ -130,3 +130,18 @@ def test_the_advice_to_remove_a_cluster_names_its_directory(capsys):
     write_plan(Layout(Path("my copy")), Plan(1, 0, cluster_offset(1, 0)))
     assert main(["cluster", "up", "-dir", "my copy", "-ipv6"]) == 2
     assert "lictor cluster down -remove -dir 'my copy'" in capsys.readouterr().err
+
+
+def test_a_file_whose_ports_are_taken_can_be_tried_with_others(capsys):
+    plan = Plan(1, 0, cluster_offset(1, 0))
+    Path("mesh.toml").write_text(plan.toml().partition("\n")[2])
+    with socket.create_server(("127.0.0.1", plan.ports()["server-1"]["http_port"])):
+        assert main(["cluster", "up", "-config", "mesh.toml", "-dir", "copy"]) == 1
+    assert "use -port-offset auto" in capsys.readouterr().err
+    assert not Layout(Path("copy")).exists
+
+
+def test_the_advice_to_start_a_host_names_its_directory(capsys):
+    write_plan(Layout(Path("my copy")), Plan(1, 0, cluster_offset(1, 0)))
+    assert main(["cluster", "kill", "-dir", "my copy", "-host", "server-1"]) == 1
+    assert "lictor cluster start -host server-1 -dir 'my copy'" in capsys.readouterr().err
