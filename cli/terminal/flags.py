@@ -206,7 +206,7 @@ class Commands(dict[str, Command]):
 
         def register(run: Run) -> Run:
             summary, _, doc_details = (run.__doc__ or "").strip().partition("\n\n")
-            all_details = textwrap.dedent(doc_details) + details
+            all_details = "\n".join(filter(None, (textwrap.dedent(doc_details), details)))
             summary_line = " ".join(summary.split()).removesuffix(".")
             self[name] = Command(
                 summary_line, run, flags, arguments, rest, program_after, all_details, example, data_after
