@@ -264,6 +264,10 @@ class Evidence:
         proxies = (row.service.proxy for row in self.endpoints.get(name, ()) if row.target_ports)
         return sorted({proxy.destination_service_name for proxy in proxies if proxy is not None})
 
+    def upstreams(self) -> set[str]:
+        """Return the services that any sidecar calls by name."""
+        return {item.service for proxy in self.traffic.proxies for item in proxy.needs.upstreams}
+
     def upstreams_of(self, source: str) -> set[str]:
         """Return the services that a service's sidecars call by name."""
         return {item.service for proxy in self.traffic.proxies_of(source) for item in proxy.needs.upstreams}

@@ -195,7 +195,7 @@ def starting_applications(evidence: Evidence) -> Iterator[Finding]:
 
     If that is true of all instances, the service may be a mere client. So it counts only as somebody's upstream.
     """
-    upstreams = {item.service for proxy in evidence.traffic.proxies for item in proxy.needs.upstreams}
+    upstreams = evidence.upstreams()
     for service, sidecars in evidence.endpoints.items():
         outputs = {
             (row.node.node, proxied_id(row)): check.output

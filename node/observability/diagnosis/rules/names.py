@@ -23,8 +23,7 @@ def other_spellings(evidence: Evidence) -> Iterator[Finding]:
         is_sidecar = name.endswith(SIDECAR_SUFFIX) and registered.others(name.removesuffix(SIDECAR_SUFFIX))
         if len(names) > 1 and name == names[0] and not is_sidecar:
             yield codes.SERVICE_TWINS(service=name, names=names)
-    called = {item.service for proxy in evidence.traffic.proxies for item in proxy.needs.upstreams}
-    used = Spellings(evidence.services | called)
+    used = Spellings(evidence.services | evidence.upstreams())
     for kind, name in sorted(evidence.entries) if evidence.ignores_case else ():
         for service in used.others(name) if kind in ANY_CASE_KINDS else ():
             if (kind, service) not in evidence.entries:
