@@ -6,14 +6,16 @@ A test of changed behavior belongs here only if the upgrade notes describe the c
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
 
 EXCLUSIONS = {
-    "test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": "it installs its own release",
-    "test_join_released.py": _IN_PROCESS,
-    "test_mixed_releases.py": _IN_PROCESS,
-    "test_peered_upgrade.py": "it waits for the agents to report its own version",
-    "test_proxy_metrics_page.py::test_documented_metrics_match_exported_metrics": (
+    "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
+        "it installs its own release"
+    ),
+    "telemetry/test_proxy_metrics_page.py::test_documented_metrics_match_exported_metrics": (
         "it compares the current source with the list of metrics that it imports from its own release"
     ),
-    "test_rollback.py": _IN_PROCESS,
-    "test_upgrade_preview.py": _IN_PROCESS,
+    "upgrades/test_join_released.py": _IN_PROCESS,
+    "upgrades/test_mixed_releases.py": _IN_PROCESS,
+    "upgrades/test_peered_upgrade.py": "it waits for the agents to report its own version",
+    "upgrades/test_rollback.py": _IN_PROCESS,
+    "upgrades/test_upgrade_preview.py": _IN_PROCESS,
 }
 """The reason for each file or test of ``tests/e2e``."""

@@ -13,7 +13,7 @@ PROBE = f"""
 import subprocess, sys
 from cli.compiled import ROOT
 from node.version import LICTOR_VERSION
-from tests.support.released import command  # where that release has it
+from tests.support.nodes.released import command
 
 def test_versions():
     assert LICTOR_VERSION == "{RELEASE.reported_version}"
