@@ -126,6 +126,11 @@ class Difference(Enum):
         "discards the rest of the upload",
         "closes the connection, so the client must read the response although it cannot send",
     )
+    PIPELINING = (
+        "a pipelined HTTP/1.1 request while the client has yet to read two responses",
+        "responds in order",
+        "closes the connection after those two",
+    )
     HALF_CLOSE = ("a half-close after an HTTP request or an upgrade", "forwards it", "ends the request")
     TRUNCATED_RESPONSE = (
         "the application fails within its response",

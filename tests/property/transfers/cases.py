@@ -121,6 +121,11 @@ class Case:
     server_writes: Pace = field(default_factory=Pace)
     event: Event | None = None
 
+    @property
+    def calls_envoy(self) -> bool:
+        """Whether Envoy parses the client's HTTP."""
+        return self.route in ("envoy-caller", "envoys") and self.parses_http
+
 
 @dataclass
 class Received:
@@ -172,8 +177,6 @@ def generate(seed: int, routes: tuple[Route, ...] = ROUTES) -> Case:
     last = _last_call(rng, case)
     if case.route in ENVOY_ROUTES and case.parses_http:
         last = _within_envoys_limits(last)
-        if case.route != "envoy-callee" and case.client == "http/1.1":  # `Difference.EARLY_RESPONSE`
-            earlier = [replace(call, responds="after") if call.request.size else call for call in earlier]
     ends_abruptly = last.gives_up or last.request.cut or last.response.cut == "reset" or last.responds == "instead"
     if earlier and not (ends_abruptly or last.upgrades) and rng.random() < 0.5:
         case = replace(case, pipelines=True)

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from tests.property.transfers import http1, http2
-from tests.property.transfers.cases import ENVOY_ROUTES, Case, Event, Observations, Pace
+from tests.property.transfers.cases import ENVOY_ROUTES, Case, Event, Observations, Pace, Received
 from tests.property.transfers.envoy import Envoy
 from tests.property.transfers.paths import Proxies, alpn_of, certificates, proxies
 from tests.property.transfers.wire import Wire, meanwhile, new_socket
@@ -76,9 +76,20 @@ async def connected(case: Case, port: int) -> AsyncIterator[Wire]:
         yield wire
 
 
-async def _call(case: Case, port: int, seen: Observations) -> None:
+async def _call_in_http1(case: Case, port: int, seen: Observations, first: int = 0) -> None:
     async with connected(case, port) as wire:
-        await (http2.Client if case.client == "h2" else http1.Client)(case, wire, seen).run()
+        resume_at = await http1.Client(case, wire, seen, first).run()
+    if resume_at is not None:
+        seen.responses[resume_at] = Received()
+        await _call_in_http1(replace(case, pipelines=False), port, seen, resume_at)  # as RFC 9112, 9.3.2 requires
+
+
+async def _call(case: Case, port: int, seen: Observations) -> None:
+    if case.client == "h2":
+        async with connected(case, port) as wire:
+            await http2.Client(case, wire, seen).run()
+    else:
+        await _call_in_http1(case, port, seen)
     last = case.calls[-1]
     while last.request.framing == "eof" and seen.responses[-1].end == "complete" != seen.requests[-1].end:
         await socket_time.pause(1)  # a stream's upload may outlast its client

@@ -72,28 +72,37 @@ async def _read_body(wire: Wire, message: Received, headers: dict[bytes, bytes],
 
 
 class Client:
-    """Makes the calls of a case on one connection."""
+    """Makes the calls of a case on one connection, from the one numbered ``first``."""
 
-    def __init__(self, case: Case, wire: Wire, seen: Observations) -> None:
+    def __init__(self, case: Case, wire: Wire, seen: Observations, first: int = 0) -> None:
         self._case, self._wire, self._seen = case, wire, seen
+        self._first = first
+        self._calls = list(enumerate(case.calls))[first:]
+        self._resume_at: int | None = None
         self._may_send_body = [asyncio.Event() for _ in case.calls]
         self._responded = [asyncio.Event() for _ in case.calls]
 
-    async def run(self) -> None:
+    async def run(self) -> int | None:
+        """Return the number of the call that needs a new connection, if any does."""
         last, response = self._case.calls[-1], self._seen.responses[-1]
         async with meanwhile(self._send_all()) as sending, meanwhile(self._receive_all()) as receiving:
             await (sending if last.request.cut else receiving)
+            if self._resume_at is not None:
+                return self._resume_at
             if last.request.framing == "eof" and response.end == "complete":
                 await sending
         if last.request.cut == "reset":
             self._wire.reset_on_close()
         elif not (last.request.cut or last.gives_up or last.responds == "instead"):
             await self._wire.write_eof()
+        return None
 
     async def _send_all(self) -> None:
-        for index, call in enumerate(self._case.calls):
-            if index and not self._case.pipelines:
+        for index, call in self._calls:
+            if index > self._first and not self._case.pipelines:
                 await self._responded[index - 1].wait()
+                if self._resume_at is not None:
+                    return
                 await pause(call.idle_s)
             if self._case.client != "stream":
                 await self._wire.write(self._head(index, call))
@@ -111,11 +120,20 @@ class Client:
 
     async def _receive_all(self) -> None:
         try:
-            for index, call in enumerate(self._case.calls):
+            for index, call in self._calls:
                 response = self._seen.responses[index]
+                if self._may_be_dropped(index) and not await self._wire.has_data():
+                    self._resume_at = index
+                    return
                 headers = {} if self._case.client == "stream" else await self._read_heads(index, response)
+                is_last = self._may_be_last(index) and headers.get(b"connection") == b"close"
+                if is_last and self._case.pipelines:  # unread requests turn the close into a reset, which loses data
+                    self._resume_at = index
                 await _read_body(self._wire, response, headers, call.response.size // 2 * call.gives_up)
                 self._responded[index].set()
+                if is_last:
+                    self._resume_at = index + 1
+                    return
             if call.client_closes or self._case.client == "http/1.0":
                 self._seen.closed_cleanly = False
                 self._seen.closed_cleanly = not await self._wire.read()
@@ -123,6 +141,16 @@ class Client:
             response.end = "abandoned"
         except ConnectionError:
             pass
+
+    def _may_be_dropped(self, index: int) -> bool:
+        """`Difference.PIPELINING`"""
+        return self._case.calls_envoy and self._case.pipelines and index >= 2
+
+    def _may_be_last(self, index: int) -> bool:
+        """`Difference.EARLY_RESPONSE`: whether the proxy may end the connection here, although calls follow."""
+        call = self._case.calls[index]
+        is_early = call.responds == "during" and call.request.size > 0
+        return self._case.calls_envoy and is_early and index + 1 < len(self._case.calls)
 
     async def _read_heads(self, index: int, response: Received) -> dict[bytes, bytes]:
         while True:
