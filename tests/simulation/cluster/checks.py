@@ -199,4 +199,4 @@ def _require_all_clear(world: World) -> None:
 
 def _is_about_the_past(world: World, problem: dict[str, str]) -> bool:
     """Status rightly keeps naming a host that was terminated without cleanup, with its last warnings."""
-    return problem.get("Node") in world.abandoned or problem["Code"] in ABOUT_THE_PAST
+    return problem.get("Node") in world.abandoned or problem["Code"] in ABOUT_THE_PAST | world.lasting_findings

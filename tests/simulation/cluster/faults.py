@@ -106,6 +106,8 @@ def full_disk(world: World, host: Host) -> Effect:
 def clock_jump(world: World, host: Host) -> Effect:
     offset_s = world.random.choice((-1, 1)) * world.random.choice((20, 3600, 30 * 86400))
     world.narrate(f"the clock of {host.name} will jump by {offset_s} s")
+    if host.is_server and offset_s < -86400:  # if it leads, it gives a backup that date, which stands until the next
+        world.lasting_findings.add("backup-overdue")
     return _changed(host, "clock_offset_s", offset_s)
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tests.simulation.cluster.hosts import AGENT, Host
+from tests.simulation.cluster.hosts import AGENT, Failed, Host
 from tests.simulation.system.kernel import KERNEL, Thread, sleep
 from tests.simulation.system.network import BURST_BYTES, NETWORK
 
@@ -72,8 +72,17 @@ def narrow_links(world: World) -> None:
 
 def _write_large_values(world: World, speeds: Speeds) -> None:
     while world.speeds is speeds:
-        world.attempt_later(lambda host: host.put("kv/large", "x" * LARGE_WRITE_BYTES), world.hosts[-1], 0)
+        world.attempt_later(partial(_write_large_value, world), world.hosts[-1], 0)
         sleep(len(world.servers) * LARGE_WRITE_BYTES / speeds.bytes_per_s / LARGE_WRITE_LOAD)
+
+
+def _write_large_value(world: World, host: Host) -> None:
+    try:
+        host.put("kv/large", "x" * LARGE_WRITE_BYTES)
+    except Failed as error:
+        if "returns 429" in str(error):  # the writes have piled up behind a fault
+            world.lasting_findings.add("caller-throttled")
+        raise
 
 
 def recurring_stalls(world: World) -> None:

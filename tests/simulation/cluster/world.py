@@ -54,6 +54,8 @@ class World:
         self.retired: list[Host] = []
         self.abandoned: list[str] = []
         """The names of hosts that are gone, but that nobody has expelled. The catalog may still list them."""
+        self.lasting_findings: set[str] = set()
+        """The codes of the findings that this history has given a reason for, and that outlast the final checks."""
         self.faults: list[Fault] = []
         self.speeds = Speeds()
         self.fault_ended_at = -math.inf
