@@ -132,13 +132,19 @@ def test_the_advice_to_remove_a_cluster_names_its_directory(capsys):
     assert "lictor cluster down -remove -dir 'my copy'" in capsys.readouterr().err
 
 
-def test_a_file_whose_ports_are_taken_can_be_tried_with_others(capsys):
+@pytest.mark.parametrize("has_data", [False, True])
+def test_a_file_whose_ports_are_taken_may_get_others_until_it_has_data(has_data, capsys):
     plan = Plan(1, 0, cluster_offset(1, 0))
+    port = plan.ports()["server-1"]["http_port"]
     Path("mesh.toml").write_text(plan.toml().partition("\n")[2])
-    with socket.create_server(("127.0.0.1", plan.ports()["server-1"]["http_port"])):
-        assert main(["cluster", "up", "-config", "mesh.toml", "-dir", "copy"]) == 1
-    assert "use -port-offset auto" in capsys.readouterr().err
-    assert not Layout(Path("copy")).exists
+    layout, command = Layout(Path("copy")), ["cluster", "up", "-config", "mesh.toml", "-dir", "copy"]
+    with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port + 1)):
+        assert main(command) == 1
+        assert "use -port-offset auto" in capsys.readouterr().err
+        if has_data:
+            create(layout.load().nodes["server-1"].data_dir / "journal")
+        assert main([*command, "-port-offset", "1"]) == (2 if has_data else 1)
+    assert layout.placement.port_offset == (0 if has_data else 1)
 
 
 def test_the_advice_to_start_a_host_names_its_directory(capsys):
