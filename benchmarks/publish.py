@@ -101,8 +101,8 @@ def _print_list(names: Sequence[str]) -> None:
     published = documents.read_results(ROOT)
     print(f"{'Benchmark':16}{'Minutes':>7}  {'Published':20}Needs")
     for name in names:
-        result = published[name]
-        origin = f"{result.release}, {result.date}"
+        result = published.get(name)
+        origin = f"{result.release}, {result.date}" if result else "not yet"
         print(f"{name:16}{CATALOG[name].minutes:7.1f}  {origin:20}{CATALOG[name].needs}".rstrip())
     print(f"{'Total':16}{sum(CATALOG[name].minutes for name in names):7.1f}")
 

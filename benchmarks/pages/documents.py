@@ -25,8 +25,9 @@ def result_path(root: Path, name: str) -> Path:
 
 
 def read_results(root: Path) -> dict[str, Result]:
-    """Return the published result of each benchmark."""
-    return {name: results.read(result_path(root, name)) for name in CATALOG}
+    """Return the result of each benchmark that has been published."""
+    paths = {name: result_path(root, name) for name in CATALOG}
+    return {name: results.read(path) for name, path in paths.items() if path.exists()}
 
 
 def render(root: Path, published: Mapping[str, Result]) -> dict[Path, str]:
