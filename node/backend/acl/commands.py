@@ -84,7 +84,8 @@ async def _catalog_register(command: c.CatalogRegister, stored: StoredRows) -> l
         permissions.append(node_write(node))
     if command.external and command.node.id:
         current_name = await stored.query("catalog.node_name", {"id": command.node.id})
-        if current_name and current_name != node:  # the registration renames that node
+        new_name = await stored.spelling_of_node(node) if await stored.ignores_case() else node
+        if current_name and current_name != new_name:  # the registration renames that node
             permissions.append(node_write(current_name).reported_as(node_write(command.node.id)))
     if command.service is not None:
         permissions += await _service_permissions(node, command.service, stored)

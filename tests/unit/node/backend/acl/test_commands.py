@@ -103,6 +103,11 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
     monkeypatch.setattr(StoredRows, "ignores_case", AsyncMock(return_value=True))
     backend = await stored_state()
     await assert_needs(backend, c.CatalogRegister(Node("N", "10.0.0.2"), external=True), "node:N node:n")
+    unchanged = c.CatalogRegister(replace(NODE, node="N"), external=True, skip_node_update=True)
+    needed = await required_permissions(
+        unchanged, LocalRows(AsyncMock(return_value="n"), lambda: backend.machine.store)
+    )
+    assert [item.name for item in needed] == ["N"], "its ID belongs to the same node, which is not renamed"
     audit = c.SetConfigEntry("service-defaults", "Web", {"Meta": {MODE_KEY: "audit"}})
     await assert_needs(backend, audit, "service:Web service:web intention:Web intention:web")
     replaced = StoredRows(AsyncMock(side_effect=lambda query, _: {"Name": "WEB"} if query == "config.get" else []))
