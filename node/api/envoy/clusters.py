@@ -255,10 +255,10 @@ def _load_assignment(
     usable = [
         [
             item
-            for item in _without_replaced(group)
+            for item in group
             if key_of(item) not in withdrawn_by_key and not rbac.is_endpoint_revoked(item, snapshot)
         ]
-        for group in without_repeated_gateways(groups)
+        for group in _without_replaced(without_repeated_gateways(groups))
     ]
     last_resort = _last_resort(usable)
     for item in withdrawn_by_key.values():
@@ -289,10 +289,10 @@ def _last_resort(groups: Sequence[Sequence[Endpoint]]) -> set[Key]:
     return set(map(key_of, targets[0]))
 
 
-def _without_replaced(group: Sequence[Endpoint]) -> list[Endpoint]:
-    """Omit unhealthy instances whose address a healthy one has. Envoy uses only the first at each address."""
-    taken = {(item.address, item.port) for item in group if item.healthy}
-    return [item for item in group if item.healthy or (item.address, item.port) not in taken]
+def _without_replaced(groups: Sequence[Sequence[Endpoint]]) -> list[list[Endpoint]]:
+    """Omit unhealthy instances whose address a healthy one has, in any target. Envoy uses only the first at each."""
+    taken = {(item.address, item.port) for group in groups for item in group if item.healthy}
+    return [[item for item in group if item.healthy or (item.address, item.port) not in taken] for group in groups]
 
 
 def _endpoint(

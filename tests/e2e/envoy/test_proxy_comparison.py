@@ -38,7 +38,7 @@ def get(target: str = "/", host: str = "api") -> Request:
     return Request("web", "api", "GET", target, (("host", host),))
 
 
-@pytest.mark.parametrize("seed", [32, 18, 45, 53, 3027])
+@pytest.mark.parametrize("seed", [32, 18, 45, 53, 3027, 2027161])
 def test_a_seed_shows_no_difference(mesh: PairedMesh, seed: int) -> None:
     assert Comparison(mesh).differences(seed) == []
 
