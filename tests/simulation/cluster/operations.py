@@ -225,6 +225,8 @@ def _move(world: World, hosts: list[Host]) -> None:
         sleep(world.random.uniform(0, 3))
         host.power_on()
     if hosts == world.servers:
+        for host in hosts:
+            world.insist(partial(host.get, "status/leader"))
         _redirect(world, [world.a_server(), *(host for host in world.hosts if not host.is_server)])
     checks.check_convergence(world)
     checks.check_calls(world)
