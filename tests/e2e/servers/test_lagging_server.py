@@ -52,6 +52,7 @@ class Scene(NamedTuple):
         (await self.leader.backend.apply(c.UpsertPolicy(Policy("policy", "policy", rules=rules)))).unwrap()
 
     async def freeze(self) -> None:
+        await eventually(lambda: self.follower.backend.lag.may_serve)  # one that freezes during its start never does
         await self.follower.backend.catch_up(self.leader.replica.applied_index)
         self.follower.replica._core.apply_committed = lambda: False
 

@@ -149,7 +149,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
 def test_servers_that_leave_are_not_members_until_restarted(tmp_path: Path) -> None:
     def leave(name: str) -> str:
         command = [sys.executable, "-m", "cli", "leave", "-http-addr", supervisor.http_addr(name)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True, cwd=tmp_path)
         wait_until(lambda: supervisor.state(name) == DEAD)
         return done.stderr
 

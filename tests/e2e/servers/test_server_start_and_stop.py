@@ -124,7 +124,7 @@ async def test_the_views_of_a_server_without_state_wait_until_it_has_joined(tmp_
 
 
 @pytest.mark.slow
-async def test_an_agent_returns_from_a_leaderless_server_of_its_former_cluster(tmp_path: Path) -> None:
+async def test_an_agent_avoids_a_leaderless_server_of_its_former_cluster(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=3, clients=1) as made:
         link = made.clients["client-1"].link
         await eventually(lambda: link.known.cluster_id)
@@ -137,6 +137,7 @@ async def test_an_agent_returns_from_a_leaderless_server_of_its_former_cluster(t
         await eventually(lambda: link.known.cluster_id != former_id)
         await made.stop_server(survivor)
         await made.start_server(old)
-        await eventually(lambda: old in link.known.unconfirmed)
+        await eventually(lambda: link._other_addresses)
+        assert (link.server, link.known.cluster_id != former_id) == ("", True)
         await made.start_server(survivor)
         await eventually(lambda: link.server == survivor and link.known_leader)
