@@ -54,7 +54,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: sudo apt-get update -qq && sudo apt-get install -qq -y podman rpm
+      - run: sudo apt-get update -qq && sudo apt-get install -qq -y catatonit podman rpm
       - run: packaging/release packages
       - run: packaging/release image
       - uses: actions/upload-artifact@v4
