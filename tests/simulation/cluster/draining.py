@@ -24,7 +24,7 @@ def check_drain(world: World) -> None:
     if not mesh.is_allowed:
         operations.flip_intention(world, caller)
     world.insist(partial(caller.put, "config", {"Kind": "mesh", "DrainTimeout": f"{DRAIN_S}s"}))
-    world.insist(partial(mesh.deploy, mesh.new_instance(world.random.choice(world.hosts), "api")))
+    world.add_instance(world.random.choice(world.hosts), "api")
     checks.check_calls(world)
     with world.traffic.suspended():
         try:

@@ -451,7 +451,7 @@ def redeploy(world: World) -> None:
 
 def start_instance(world: World, service: str) -> None:
     (host,) = world.random.choices(world.hosts, [1 if host.is_server else 8 for host in world.hosts])
-    world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, service)))
+    world.add_instance(host, service)
 
 
 def add_services_again(world: World, host: Host) -> None:
@@ -464,7 +464,7 @@ def add_services_again(world: World, host: Host) -> None:
 def deploy(world: World, host: Host) -> None:
     """Start an instance, and stop the oldest if there are more than two."""
     with world.traffic.rolling():
-        world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, "api")))
+        world.add_instance(host, "api")
         for instance in world.mesh.instances("api")[:-2]:
             world.insist(partial(world.mesh.undeploy, instance))
     checks.check_calls(world)
@@ -474,7 +474,7 @@ def break_application(world: World, host: Host) -> None:
     """One of several instances must lose its traffic. It stays broken until `check_recovery`."""
     mesh = world.mesh
     if len(mesh.live_instances("api")) < 2:
-        world.insist(partial(mesh.deploy, mesh.new_instance(host, "api")))
+        world.add_instance(host, "api")
         checks.check_calls(world)
     if live := mesh.live_instances("api"):
         mesh.break_application(world.random.choice(live))

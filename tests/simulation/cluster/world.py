@@ -28,6 +28,7 @@ from tests.simulation.system.network import NETWORK
 WRITE_S = 0.5
 """Enough for a write in a healthy cluster."""
 T = TypeVar("T")
+CLOCK_TOLERANCE_S = 300
 FaultKind = Callable[["World", Host], AbstractContextManager[None]]
 
 
@@ -197,6 +198,12 @@ class World:
             if fault.duration_s is None:
                 fault.healed.set()
         self._fault_ended.wait_for(lambda: not any(fault in self.faults for fault in faults))
+
+    def add_instance(self, host: Host, service: str) -> None:
+        """First correct a server's clock that is far ahead. As the leader, it signs leaves that are not valid yet."""
+        if ahead := [server for server in self.servers if server.clock_offset_s > CLOCK_TOLERANCE_S]:
+            self.heal(ahead)
+        self.insist(partial(self.mesh.deploy, self.mesh.new_instance(host, service)))
 
     def insist(self, attempt: Callable[[], T]) -> T:
         """Try part of a procedure despite the faults. If that fails, it must succeed once they are healed."""

@@ -159,7 +159,7 @@ def catch_up_slowly(world: World, host: Host) -> None:
         return
     operations.prepare_data_loss(world, host)
     if all(item.host is not host for item in world.mesh.instances("api")):
-        world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, "api")))
+        world.add_instance(host, "api")
     for number in range(LARGE_WRITES):
         world.insist(partial(host.put, "kv/large", str(number) * LARGE_BYTES))
     _stamp_everywhere(world, host)
@@ -184,7 +184,7 @@ def _agents(world: World) -> list[Host]:
 
 def _add_caller_on_client(world: World) -> None:
     if all(item.host.is_server for item in world.mesh.instances("web")):
-        world.insist(partial(world.mesh.deploy, world.mesh.new_instance(_agents(world)[0], "web")))
+        world.add_instance(_agents(world)[0], "web")
         checks.check_calls(world)
 
 
