@@ -44,6 +44,16 @@ CATALOG = {
         ],
         "etcd",
     ),
+    "new_connections": Published(
+        4,
+        [
+            "control_plane.everyday --limit 20 --requests read+new,read+close,flags+new,flags+close",
+            f"{_WRITES} --limit 20 --kills 0 --loads connect:64",
+            "control_plane.new_connections",
+        ],
+        "consul etcd",
+    ),
+    "restarts": Published(4, ["control_plane.restarts"], "root consul mmdebstrap"),
     "failover": Published(1.5, ["control_plane.failover --rounds 5"]),
     "hand_over": Published(0.5, ["control_plane.hand_over -rounds 6"]),
     "overload": Published(

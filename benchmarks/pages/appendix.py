@@ -285,6 +285,38 @@ REPLICATION = [
         [Row("kill, s", "Time without a write, s")],
     ),
 ]
+CONNECTING = {
+    "read+new": "Read a key",
+    "read+close": "Read a key, with `Connection: close`",
+    "flags+new": "Write a key",
+    "flags+close": "Write a key, with `Connection: close`",
+}
+BESIDE_CONSUL = [Column("Lictor", "Lictor", ["Consul"]), Column("Consul", "Consul")]
+NEW_CONNECTIONS = [
+    Table("16 clients of an agent", EVERYDAY_COLUMNS, _rows(CONNECTING)),
+    REPLICATION[0]._replace(title="At the leader", rows=[Row("connect:64", "Keys, 64 clients")]),
+    Table(
+        "At a busy leader",
+        BESIDE_CONSUL,
+        [
+            Row("Arrivals: p99, ms", "400 new connections a second, beside 64 writers: 99th percentile, ms"),
+            _rate("Arrivals: others' writes per s", "Those 64 writers, writes/s"),
+            _rate("Flood: writes per s", "1,000 clients that connect again at once, writes/s"),
+            Row("Flood: others' median, ms", "Four established clients beside them: median, ms"),
+            Row("Elections", "Elections"),
+            Row("Lost locks", "Lost locks"),
+        ],
+    ),
+]
+RESTARTS = Table(
+    "A client agent restarts",
+    [BESIDE_CONSUL[0], Column("Lictor, no store", "Lictor, as in a container", ["Consul"]), BESIDE_CONSUL[1]],
+    [
+        *(Row(key, key) for key in ("Restarts", "Failed requests", "Failed queries", "Lost locks")),
+        Row("Refused, s", "Time for which clients are refused in each, s"),
+        Row("Longest wait, s", "Longest successful call in each, s"),
+    ],
+)
 HEALTH = "/v1/health/service/web"
 READS = (f"{HEALTH}?stale", f"{HEALTH}?passing&stale", "/v1/catalog/service/web?stale", f"{HEALTH}?cached", HEALTH)
 API_READS = [
@@ -403,6 +435,8 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "overload": OVERLOAD,
     "everyday": EVERYDAY,
     "replication": REPLICATION,
+    "new_connections": NEW_CONNECTIONS,
+    "restarts": [RESTARTS],
     "api_reads": API_READS,
     "dns": [Table("CPU per query, µs", LICTOR, _rows({"first": "Cold cache", "again": "Warm cache"}, ", CPU µs"))],
     "propagation": [PROPAGATION],
