@@ -153,12 +153,8 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
         streaks = (item.streak for item in streak_findings(evidence) if item.severity < WARNING)
         is_affected = any(item and _is_between(path, item) and _concerns(path, item) for item in streaks)
         reported = [item for item in reported if (_concerns(path, item.streak) if item.streak else is_affected)]
-        if path.verdict.by_request:  # the permissions allow this request, so they have denied other ones
-            reported = [item for item in reported if item.cause != "denied" or item.streak]
-        if any(share.failover for share in path.shares):  # a standby target has denied other requests
-            reported = [
-                item for item in reported if item.cause != "denied" or item.subject.service == path.verdict.service
-            ]
+        # The intentions allow this request, so they have denied other ones, or have changed since.
+        reported = [item for item in reported if item.cause != "denied" or item.streak]
     yield from (item for item in reported if item.streak and item.streak.entry)
     for finding in (*rules.current_failures(evidence, path), *reported):
         ports = _failing_ports(diagnosis, finding)

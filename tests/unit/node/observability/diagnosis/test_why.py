@@ -275,8 +275,8 @@ def _denials_by(service: str) -> dict[str, Any]:
     return traffic
 
 
-@pytest.mark.parametrize(("active", "cause"), [("api", "route"), ("backup", "denied")])
-def test_a_failover_targets_denials_block_a_request_only_while_it_goes_there(active: str, cause: str) -> None:
+@pytest.mark.parametrize(("is_allowed", "cause"), [(True, "route"), (False, "denied")])
+def test_a_failover_targets_denials_do_not_block_an_allowed_request(is_allowed: bool, cause: str) -> None:
     keys = (frozenset({API.key}), frozenset({("n3", "backup-1")}))
     path = Path(
         "web",
@@ -285,15 +285,16 @@ def test_a_failover_targets_denials_block_a_request_only_while_it_goes_there(act
         callees=(API,),
         routed_to=("api", "backup"),
         shares=(Share(100, "api", keys[0] | keys[1], failover=keys),),
-        verdict=Verdict(service=active),
+        verdict=Verdict(is_allowed, service="api"),
         request=("GET", "/public"),
     )
     assert explain(path, traffic=_denials_by("backup")).cause == cause
 
 
-def test_the_denials_of_other_requests_do_not_block_an_allowed_one() -> None:
+@pytest.mark.parametrize("by_request", [True, False])
+def test_the_denials_of_other_requests_do_not_block_an_allowed_one(by_request: bool) -> None:
     traffic = _denials_by("api")
-    path = Path("web", "api", callers=(WEB,), callees=(API,), verdict=Verdict(by_request=True))
+    path = Path("web", "api", callers=(WEB,), callees=(API,), verdict=Verdict(by_request=by_request))
     assert explain(path, traffic=traffic).cause == "denied"
     assert explain(replace(path, request=("GET", "/public")), traffic=traffic).cause == "nothing"
 
