@@ -106,7 +106,7 @@ async def causes(cluster: Datacenter, node: str = "server-1") -> list[str]:
     return sorted(row["Cause"] for row in rows if row["Cause"].startswith("peering-"))
 
 
-async def test_a_peer_keeps_to_the_original_until_the_copy_is_chosen(tmp_path: Path) -> None:
+async def test_a_peer_keeps_to_a_recovered_cluster_until_the_replaced_one_is_chosen(tmp_path: Path) -> None:
     async with clusters(tmp_path, us={}, eu={"servers": 3}) as made, AsyncExitStack() as stack:
         us, eu = made["us"], made["eu"]
         # Through a gateway, the original and the copy may reach different servers.
@@ -118,31 +118,31 @@ async def test_a_peer_keeps_to_the_original_until_the_copy_is_chosen(tmp_path: P
         await peer(us, eu, "us", "eu")
         backup = (await us.request("GET", "/v1/snapshot")).body
 
-        # A recovery needs no step, but an original that was only cut off is followed again.
+        # A recovery needs no step, and the servers that it has replaced count as a copy.
         await us.stop()
-        copy = await restore_on_new_servers(made, us, backup)
+        recovered = await restore_on_new_servers(made, us, backup)
         await eventually(seen, equals=["192.0.2.2"])
         await us.start()
-        await eventually(seen, equals=["192.0.2.1"])
         await eventually(partial(causes, eu), equals=["peering-copy"])
-        await eventually(partial(causes, copy), equals=["peering-is-copy"])
+        await eventually(partial(causes, us), equals=["peering-is-copy"])
+        assert await seen() == ["192.0.2.2"]
         assert "establish the peering in the copy" in await lictor(eu, "peering read -name us")
 
-        # The choice outlasts this cluster's restart, and an outage of the original.
-        await asyncio.gather(us.stop(), eu.stop())
+        # The choice outlasts this cluster's restart, and an outage of the recovered one.
+        await asyncio.gather(recovered.stop(), eu.stop())
         await eu.start()
         await eventually(partial(causes, eu), equals=["peering-copy", "peering-down"])
         assert "No path to peer" in await seen()
-        await us.start()
-        await eventually(seen, equals=["192.0.2.1"])
-
-        await peer(copy, eu, "us", "eu")
+        await recovered.start()
         await eventually(seen, equals=["192.0.2.2"])
-        await eventually(partial(causes, us), equals=["peering-is-copy"])
+
+        await peer(us, eu, "us", "eu")
+        await eventually(seen, equals=["192.0.2.1"])
+        await eventually(partial(causes, recovered), equals=["peering-is-copy"])
 
         # Cleaning up a cluster that is not followed does not end the peering.
-        await us.request("DELETE", "/v1/peering/eu")
-        await register(copy, "api", "192.0.2.3")
+        await recovered.request("DELETE", "/v1/peering/eu")
+        await register(us, "api", "192.0.2.3")
         await eventually(seen, equals=["192.0.2.3"])
         await eventually(partial(causes, eu), equals=[])
         await wait_for_state(eu, "us", "ACTIVE")
