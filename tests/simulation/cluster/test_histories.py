@@ -78,7 +78,10 @@ PLANTED = {
     "any_cluster": ("5 --steps return_without_disks:leader:1", "a proxy's policy goes back"),
     "late_successor": ("5 --steps force_recovery:follower:1", "10 s after it reached the servers"),
     "ignored_cache": ("5 --steps restart_without_quorum:follower:1", "a proxy's policy goes back"),
-    "early_server": ("5 --steps catch_up_slowly:follower:1", "a proxy's policy goes back"),
+    "early_server": (
+        "1 --steps " + "catch_up_slowly:follower:1 " * 16,  # only if the sidecar reconnects while its server copies
+        "a proxy's policy goes back",
+    ),
     "renewed_deadlines": ("13 --steps recurring_stalls:leader:7 check_detection:leader:1", "a dead node fails"),
     "lock_delay_in_log_time": ("13 --steps check_lock_delay:leader:2", "a lock delay has its full length"),
     "evicted_request_ids": ("2 --steps check_retries:leader:1", "a write is applied once"),
