@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
+import uuid
 
 import pytest
 from msgspec.structs import replace
@@ -55,9 +55,14 @@ async def wipe(dc):
     await dc.start(SERVER)
 
 
+def discard(directory):
+    """Move a node's data away at once. A thread of this process may still be finishing a cancelled write."""
+    directory.rename(directory.with_name(f"discarded-{uuid.uuid4().hex}"))
+
+
 async def mount(dc):
     await dc.stop(SERVER)
-    shutil.rmtree(disk(dc))
+    discard(disk(dc))
     disk(dc).with_name("unmounted").rename(disk(dc))
     await dc.start(SERVER)
 
@@ -146,7 +151,7 @@ async def test_a_host_that_joins_refused_servers_follows_the_real_ones(tmp_path)
         await dc.put(DENY, {"Action": "deny"})
         await eventually(lambda: dc.nodes["client-2"].member.link.known.belonging.is_guarded)
         await dc.stop(CLIENT)
-        shutil.rmtree(disk(dc, CLIENT))
+        discard(disk(dc, CLIENT))
         (dc.config.tls_dir / f"{CLIENT}-lineage.json").unlink(missing_ok=True)
         await wipe(dc)
         await until_finding(dc, SERVER, "hosts-refuse-cluster")
