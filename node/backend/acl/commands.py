@@ -84,12 +84,17 @@ async def _catalog_register(command: c.CatalogRegister, stored: StoredRows) -> l
         permissions.append(node_write(node))
     if command.external and command.node.id:
         current_name = await stored.query("catalog.node_name", {"id": command.node.id})
-        new_name = await stored.spelling_of_node(node) if await stored.ignores_case() else node
-        if current_name and current_name != new_name:  # the registration renames that node
+        if current_name and await _is_rename(current_name, node, stored):
             permissions.append(node_write(current_name).reported_as(node_write(command.node.id)))
     if command.service is not None:
         permissions += await _service_permissions(node, command.service, stored)
     return permissions + await _checks_permissions(node, command.checks, stored, command.service)
+
+
+async def _is_rename(current_name: str, node: str, stored: StoredRows) -> bool:
+    if current_name == node:
+        return False
+    return not (await stored.ignores_case() and current_name == await stored.spelling_of_node(node))
 
 
 def _same_node(existing: Node, node: Node) -> bool:
