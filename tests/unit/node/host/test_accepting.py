@@ -49,6 +49,7 @@ async def batches(pace: Pace, count: int) -> list[int]:
         (PLAIN._replace(per_s=1e-6), BURST + 34, [64, 64, 22, 8, 4]),
         (UNRATIONED, BURST + 3, [64, 64, 3]),
         (TLS, 10, [4, 4, 2]),
+        (TLS._replace(per_s=1e-6), BURST + 3, [4] * (BURST // 4) + [1] * 3),
     ],
 )
 def test_an_iteration_accepts_a_bounded_number(pace: Pace, count: int, expected: list[int]) -> None:
