@@ -50,6 +50,7 @@ BOUNDED = {
     "RenderCache._bodies": "the cache's size",
     "Requests.large": "REQUEST_WEIGHT_MAX",
     "Requests.rows": "the number of request IDs that are kept",
+    "ServicePlans._source": "the watch keys of one query, on each server that has run it",
     "Streams._counts": "COUNTED_MAX",
     "TokenCheck._versions": "CACHE_SIZE",
     "Tokens.resolved": "RESOLVED_MAX",
