@@ -40,11 +40,6 @@ import envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2
 import envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 as manager_pb2
 import envoy.extensions.filters.network.rbac.v3.rbac_pb2 as network_rbac_pb2
 import envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2
-import envoy.extensions.load_balancing_policies.least_request.v3.least_request_pb2
-import envoy.extensions.load_balancing_policies.maglev.v3.maglev_pb2
-import envoy.extensions.load_balancing_policies.random.v3.random_pb2
-import envoy.extensions.load_balancing_policies.ring_hash.v3.ring_hash_pb2
-import envoy.extensions.load_balancing_policies.round_robin.v3.round_robin_pb2
 import envoy.extensions.matching.common_inputs.network.v3.network_inputs_pb2
 import envoy.extensions.retry.host.previous_hosts.v3.previous_hosts_pb2
 import envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2

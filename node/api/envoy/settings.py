@@ -24,8 +24,7 @@ YEAR_S = 366 * 86_400.0
 """Maximum duration sent to Envoy, which rejects durations of thousands of years."""
 LOCALITY_OVERPROVISIONING = 140
 """Overprovisioning factor for local instances: if fewer than 1/1.4 of them are healthy, some calls spill over."""
-_BALANCERS = {"random": "Random", ROUND_ROBIN: "RoundRobin", RING_HASH: "RingHash", MAGLEV: "Maglev"}
-"""Envoy's messages by policy. Any other policy is its ``least_request``."""
+_LB_POLICIES = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 
 
 class ClusterSettings:
@@ -46,7 +45,7 @@ class ClusterSettings:
         """Return the cluster's fields."""
         options = self._options
         return {
-            "load_balancing_policy": {"policies": [{"typed_extension_config": self._balancer()}]},
+            "lb_policy": _LB_POLICIES.get(options.policy, "LEAST_REQUEST"),
             "connect_timeout": seconds(options.connect_timeout_s),
             "common_lb_config": {
                 # As in Lictor's balancer, health is ignored when no instance is healthy (0 would mean never).
@@ -59,6 +58,7 @@ class ClusterSettings:
             "ignore_health_on_host_removal": True,
             "circuit_breakers": self._circuit_breakers(),
             "outlier_detection": self._outlier_detection(),
+            **self._balancer(),
         }
 
     def protocol_options(self) -> EnvoyConfig:
@@ -66,28 +66,20 @@ class ClusterSettings:
         return ejection.failover_errors() if self._ejects_by_default and self._has_failover else {}
 
     def _balancer(self) -> EnvoyConfig:
-        policy = self._options.policy if self._options.policy in _BALANCERS else "least_request"
-        message = _BALANCERS.get(policy, "LeastRequest")
-        type_url = f"type.googleapis.com/envoy.extensions.load_balancing_policies.{policy}.v3.{message}"
-        return {
-            "name": f"envoy.load_balancing_policies.{policy}",
-            "typed_config": {"@type": type_url, **self._balancer_fields()},
-        }
-
-    def _balancer_fields(self) -> EnvoyConfig:
         options = self._options
         slow_start_field = {"slow_start_config": {"slow_start_window": seconds(options.slow_start_s)}}
         slow_start = slow_start_field if options.slow_start_s else {}
         if options.policy == "ring_hash":
-            return {
+            sizes = {
                 "minimum_ring_size": options.ring_size_min,
                 "maximum_ring_size": max(options.ring_size_max, options.ring_size_min),
             }
+            return {"ring_hash_lb_config": sizes}
         if options.policy == "round_robin":
-            return slow_start
+            return {"round_robin_lb_config": slow_start} if slow_start else {}
         if options.policy in ("random", "maglev"):
             return {}
-        return {"choice_count": max(options.choice_count, 2), **slow_start}
+        return {"least_request_lb_config": {"choice_count": max(options.choice_count, 2), **slow_start}}
 
     def _circuit_breakers(self) -> EnvoyConfig:
         limits = self._config.get("limits")

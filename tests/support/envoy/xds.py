@@ -149,10 +149,3 @@ def _regex(pattern: str) -> Any:
     options = re2.Options()
     options.encoding = re2.Options.Encoding.LATIN1
     return re2.compile(pattern.encode(), options)
-
-
-def balancer_of(cluster: dict[str, Any]) -> dict[str, Any]:
-    """Return the configuration of a cluster's load balancer, with the last word of its type."""
-    (policy,) = cluster["load_balancing_policy"]["policies"]
-    config = policy["typed_extension_config"]["typed_config"]
-    return {**config, "@type": config["@type"].rpartition(".")[2]}

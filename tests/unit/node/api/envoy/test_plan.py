@@ -12,7 +12,7 @@ from node.api.envoy.resources import Resources, resources
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
-from tests.support.envoy.xds import balancer_of, make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 DEFAULTS, ROUTER, SPLITTER, RESOLVER = "service-defaults", "service-router", "service-splitter", "service-resolver"
 WAY = "upstream:web"
@@ -88,7 +88,7 @@ def test_a_router_routes_by_request_and_a_splitter_by_weight() -> None:
     assert rest["route"]["hash_policy"] == [{"header": {"header_name": "x-user"}, "terminal": False}]
     for share in shares:
         cluster = found[types.CLUSTER][share["name"]]
-        assert (balancer_of(cluster)["@type"], cluster["connect_timeout"]) == ("RingHash", "3s")
+        assert (cluster["lb_policy"], cluster["connect_timeout"]) == ("RING_HASH", "3s")
         assert found[types.ENDPOINTS][share["name"]]["endpoints"]
 
 

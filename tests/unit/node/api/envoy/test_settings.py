@@ -18,7 +18,7 @@ from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
-from tests.support.envoy.xds import balancer_of, make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 WAY = "upstream:web"
 
@@ -115,7 +115,7 @@ def test_unset_limits_are_not_enforced() -> None:
     bounds = {threshold[f"max_{what}"] for what in ("connections", "pending_requests", "requests")}
     assert bounds == {1_000_000}, "Envoy's own bounds of 1,024 would fail calls"
     assert cluster["outlier_detection"]["consecutive_local_origin_failure"] == 1
-    assert (cluster["connect_timeout"], balancer_of(cluster)["@type"]) == ("5s", "RoundRobin")
+    assert (cluster["connect_timeout"], cluster["lb_policy"]) == ("5s", "ROUND_ROBIN")
 
 
 def test_the_apps_limits_are_set_on_its_cluster_and_route() -> None:
@@ -142,11 +142,11 @@ def test_the_registration_takes_precedence_over_the_plan() -> None:
     planned = msgspec.structs.replace(web({}), plan=plan)
     (name,) = [name for name in made(planned)[types.CLUSTER] if name.startswith(f"{WAY}|")]
     cluster = made(planned)[types.CLUSTER][name]
-    assert (balancer_of(cluster)["@type"], cluster["connect_timeout"]) == ("Maglev", "3s")
+    assert (cluster["lb_policy"], cluster["connect_timeout"]) == ("MAGLEV", "3s")
     said = {"load_balancer": "round_robin", "connect_timeout_ms": 100, "slow_start_ms": 4000, "panic_threshold": 0.5}
     cluster = made(msgspec.structs.replace(planned, config=said))[types.CLUSTER][name]
-    assert (balancer_of(cluster)["@type"], cluster["connect_timeout"]) == ("RoundRobin", "0.1s")
-    assert balancer_of(cluster)["slow_start_config"] == {"slow_start_window": "4s"}
+    assert (cluster["lb_policy"], cluster["connect_timeout"]) == ("ROUND_ROBIN", "0.1s")
+    assert cluster["round_robin_lb_config"] == {"slow_start_config": {"slow_start_window": "4s"}}
     assert cluster["common_lb_config"]["healthy_panic_threshold"]["value"] == 50
 
 
