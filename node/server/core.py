@@ -69,6 +69,7 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     admission: HostAdmission = msgspec.field(default_factory=HostAdmission)
     agent_tokens: AgentTokens | None = None
+    is_dev: bool = False
     on_heartbeat: Callable[[Versions], None] = lambda versions: None
     on_failure: Callable[[BaseException], None] = lambda error: None
     data_dir_locked_at: float | None = None
@@ -259,7 +260,7 @@ class ServerCore:
         )
 
     def _is_throwaway(self) -> bool:
-        return is_local_cluster(self.config) or self.options.admission.policy.local_clients
+        return is_local_cluster(self.config) or self.options.is_dev
 
     def _make_refusals(self) -> HostRefusals:
         return HostRefusals(

@@ -40,6 +40,8 @@ class Installation(ABC):
     """The services, checks and watches that were last read."""
     join_port: JoinPort | None = None
     """The port on which hosts with a shared secret or certificates find each other."""
+    is_dev = False
+    """Whether the node runs with ``-dev``."""
 
     @abstractmethod
     def load(self) -> Configuration:

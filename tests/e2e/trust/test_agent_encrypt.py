@@ -17,7 +17,7 @@ from cli.errors import UserFacingError
 from cli.main import main
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
-from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
+from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members, holds
 
 pytestmark = pytest.mark.slow
 
@@ -138,3 +138,20 @@ def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
                 assert (response.status, response.read()) == (200, b""), path
         assert process.wait(PATIENCE_S) == 0
         wait_until(partial(has_members, api, "dev"))
+
+
+def test_a_client_follows_a_restarted_development_server_that_has_a_secret(tmp_path: Path) -> None:
+    http, rpc, join, client_http, client_join = free_ports(5)
+    service = 'services { name = "web" connect { sidecar_service {} } }'
+    dev = ("-dev", "-node=dev", f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={join}",
+           "-grpc-port=-1", f"-encrypt={KEYS[0]}", f"-hcl={service}")  # fmt: skip
+    flags = ("-node=client", f"-http-port={client_http}", f"-serf-lan-port={client_join}", f"-encrypt={KEYS[0]}",
+             f"-retry-join=127.0.0.1:{join}")  # fmt: skip
+    api, client = (Api(f"127.0.0.1:{port}", wait_s=1.0) for port in (http, client_http))
+    with ExitStack() as client_process:
+        with agent(tmp_path / "first", *dev):
+            holds(lambda: api.get("/v1/catalog/connect/web").json())
+            client_process.enter_context(agent(tmp_path / "client", *flags))
+            holds(lambda: accepts_writes(client))
+        with agent(tmp_path / "second", *dev):
+            holds(lambda: accepts_writes(client))
