@@ -41,3 +41,15 @@ def test_the_cluster_is_remembered_with_the_identity_and_for_an_older_release(tm
     assert KnownServers(CONFIGURED, tmp_path / "empty" / "servers.json", identity).belonging == belonging
     identity.unlink()
     assert KnownServers(CONFIGURED, path, identity).belonging == Belonging(("new",))
+
+
+def test_the_cluster_that_an_older_release_has_followed_since_is_the_agents_own(tmp_path: Path) -> None:
+    path = tmp_path / "servers.json"
+    identity = tmp_path / "lineage.json"
+    belonging = Belonging(("first", "recovered"), is_guarded=True)
+    known = KnownServers(CONFIGURED, path, identity)
+    known.learn(CONFIGURED, belonging)
+    known.save()
+    assert KnownServers(CONFIGURED, path, identity).belonging == belonging
+    (tmp_path / "cluster-id.json").write_text('"first"')
+    assert KnownServers(CONFIGURED, path, identity).belonging == Belonging(("first",))
