@@ -63,12 +63,14 @@ def _write(layout: Layout, started: Tables) -> None:
 
 
 def stored_peers(config: ClusterConfig) -> dict[str, str]:
-    """Return the address of each Raft peer, from the disks of the servers. It is empty before their bootstrap."""
+    """Return the address of each Raft peer, from the disks of the servers. It is empty if none has data."""
     from node.security.tls.contexts import TlsFiles
     from raftstate.raft.membership import CommittedMembers
 
     stored = []
     for server in config.servers():
+        if not (server.data_dir / "raft").exists():  # the list is kept with the certificates, and outlasts the data
+            continue
         with suppress(NodeError):
             stored.append(read_json_file(TlsFiles(config.tls_dir).members(server.name), CommittedMembers))
     latest = max(filter(None, stored), key=lambda item: item.index, default=None)

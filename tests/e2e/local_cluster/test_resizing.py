@@ -104,6 +104,19 @@ def test_a_server_that_is_deleted_from_the_file_stays_until_that_is_applied(proj
     assert {row["node"] for row in project.status().values() if row["role"] == "service"} == {"client-1"}
 
 
+def test_servers_without_data_start_together_with_new_ones(project):
+    offset = cluster_offset(3, 0)
+    file = project.directory / "cluster.toml"
+    file.write_text(Plan(1, 0, offset).toml().partition("\n")[2])
+    project.run("cluster up -config cluster.toml")
+    project.run("cluster down")
+    (data,) = (path for path in project.directory.rglob("server-1") if path.is_dir())
+    shutil.rmtree(data)
+    file.write_text(Plan(3, 0, offset).toml().partition("\n")[2])
+    project.run("cluster up -config cluster.toml")
+    assert voters(project) == ["server-1", "server-2", "server-3"]
+
+
 def test_a_server_that_has_left_is_forgotten(project):
     offset = cluster_offset(2, 0)
     project.run(f"cluster up -servers 2 -clients 0 -port-offset {offset}")
