@@ -147,6 +147,21 @@ def test_a_file_whose_ports_are_taken_may_get_others_until_it_has_data(has_data,
     assert layout.placement.port_offset == (0 if has_data else 1)
 
 
+def test_a_retry_with_other_ports_still_removes_only_what_the_cluster_has_created():
+    plan = Plan(1, 0, cluster_offset(1, 0))
+    port = plan.ports()["server-1"]["http_port"]
+    settings = '[cluster]\nacl_enabled = true\nacl_token_file = "root.token"\n'
+    Path("mesh.toml").write_text(settings + plan.section("server-1"))
+    command = ["cluster", "up", "-config", "mesh.toml", "-dir", "copy"]
+    with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port + 1)):
+        assert main(command) == 1
+        assert Path("root.token").exists()
+        assert main([*command, "-port-offset", "70000"]) == 2
+        assert main([*command, "-port-offset", "1"]) == 1
+    assert main(["cluster", "down", "-remove", "-dir", "copy"]) == 0
+    assert [path.name for path in Path().iterdir()] == ["mesh.toml"]
+
+
 def test_the_advice_to_start_a_host_names_its_directory(capsys):
     write_plan(Layout(Path("my copy")), Plan(1, 0, cluster_offset(1, 0)))
     assert main(["cluster", "kill", "-dir", "my copy", "-host", "server-1"]) == 1
