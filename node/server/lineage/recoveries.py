@@ -19,7 +19,7 @@ from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.visits import offered_lineage, visit
 from node.backend.selection.server_names import SERVER_SERVICE
-from node.errors import NodeError, NoLeader
+from node.errors import NodeError, NoLeader, UntrustedServer
 from node.server.lineage.stored import Record, lineage_of, record_in, storing
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
@@ -66,6 +66,8 @@ class Recoveries:
         self._dial = dial
         self._writing = asyncio.Lock()
         self._wake = asyncio.Event()
+        self._untrusted: set[str] = set()
+        """Addresses with a server of another node CA, which would log each further attempt."""
         self.rival: StrayServer | None = None
         """A replaced server that has a leader again, as of the leader's last round."""
         replica.on_leader(lambda leader: self._wake.set())
@@ -134,8 +136,9 @@ class Recoveries:
         original = None
         if set(record.lineage) != set(before.lineage):
             state = state._replace(servers=self._without_members(state.servers))
+            self._untrusted.clear()
             original = await self._running_original(state)
-            record = Record(record.lineage, state.servers, time.time())
+            record = Record(record.lineage, state.servers, time.time(), may_be_copy=bool(self._untrusted))
         if original is not None:
             log.warning("leader: %s still runs the original of this state, and keeps its hosts", original.node)
             record = before
@@ -165,9 +168,14 @@ class Recoveries:
         return is_other and reply.known_leader and may_continue(offered_lineage(reply), recovered)
 
     async def _ask(self, address: str) -> HeartbeatReply | None:
+        if address in self._untrusted:
+            return None
         try:
             with closing(await self._dial(address)) as connection:
                 return await visit(connection)
+        except UntrustedServer:
+            self._untrusted.add(address)
+            return None
         except NodeError:
             return None
 

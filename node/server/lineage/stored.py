@@ -23,6 +23,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """In seconds since the epoch."""
     began_empty_at: float = 0.0
     """Likewise; 0 if the state is from a recovery, or from an older release."""
+    may_be_copy: bool = False
+    """Whether a server of another node CA responded at a former server's address. It may run the original."""
 
 
 def record_in(store: Store) -> Record:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 import uuid
 
 import pytest
@@ -11,10 +12,11 @@ from msgspec.structs import replace
 
 from cli.main import main
 from node.host.join_addresses import save_join_addresses
+from node.security.tls.contexts import TlsFiles
 from node.server.lineage import recoveries
 from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.model.proxy.sidecar_headers import LINEAGE_HEADER
-from tests.support.nodes.federation import Datacenter, federation
+from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
 from tests.support.promises import eventually
@@ -223,6 +225,20 @@ async def test_a_drill_gets_no_hosts_and_says_so(dc, tmp_path, capsys):
         await spare.stop()
     await dc.start(SERVER)
     await follows(dc)
+
+
+async def test_staging_with_its_own_node_ca_does_not_keep_the_hosts_of_production(dc, tmp_path):
+    await eventually(lambda: CLIENT in dc.servers[SERVER].core.store().nodes.rows)
+    saved = await backup(dc)
+    staging = Federation(tmp_path / "staging", dc._session).add("dc1")
+    shutil.copy(TlsFiles(dc.config.tls_dir).cluster_key, staging.config.tls_dir)
+    await staging.start()
+    try:
+        await staging.put("/v1/snapshot?foreign", saved)
+        checks = staging.servers[SERVER].core.store().checks.rows
+        await eventually(lambda: checks[CLIENT, "serfHealth"].status == "critical")
+    finally:
+        await staging.stop()
 
 
 async def first_line(dc, token="", remembered=""):

@@ -125,8 +125,8 @@ async def leader() -> AsyncIterator[Server]:
     await server.duties.stop()
 
 
-def await_agent(server: Server, ancestors: tuple[str, ...] = ("lost",)) -> None:
-    server.log.do(storing(Record((*ancestors, server.cluster_id))))
+def await_agent(server: Server, ancestors: tuple[str, ...] = ("lost",), *, may_be_copy: bool = False) -> None:
+    server.log.do(storing(Record((*ancestors, server.cluster_id), may_be_copy=may_be_copy)))
     server.log.do(c.RegisterCheck(Check("n1", "serfHealth", status="passing", output=AWAITED_OUTPUT)))
 
 
@@ -144,10 +144,11 @@ async def test_after_a_rebuild_a_silent_node_passes_for_minutes_but_loses_its_se
         assert server.health == "critical"
 
 
+@pytest.mark.parametrize("is_certain", [True, False])
 @in_virtual_time
-async def test_a_copy_fails_the_hosts_of_its_original_in_seconds() -> None:
+async def test_a_copy_fails_the_hosts_of_its_original_in_seconds(is_certain: bool) -> None:
     async with leader() as server:
-        await_agent(server, ancestors=())
+        await_agent(server, ancestors=() if is_certain else ("running",), may_be_copy=not is_certain)
         await asyncio.sleep(NODE_TTL_S + 1)
         assert server.health == "critical"
 
