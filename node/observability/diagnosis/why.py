@@ -13,6 +13,7 @@ from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.observability.diagnosis.declared import LISTENER, object_id
 from node.observability.diagnosis.engine import Diagnosis, trace
+from node.observability.diagnosis.evidence import Decision, Evidence
 from node.observability.diagnosis.findings import NOTE, NOTHING, WARNING, Finding, Reason
 from node.observability.diagnosis.hops import failing_calls
 from node.observability.diagnosis.instances import InstanceStatus
@@ -153,8 +154,7 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
         streaks = (item.streak for item in streak_findings(evidence) if item.severity < WARNING)
         is_affected = any(item and _is_between(path, item) and _concerns(path, item) for item in streaks)
         reported = [item for item in reported if (_concerns(path, item.streak) if item.streak else is_affected)]
-        # The intentions allow this request, so they have denied other ones, or have changed since.
-        reported = [item for item in reported if item.cause != "denied" or item.streak]
+        reported = [item for item in reported if item.cause != "denied" or _may_deny(evidence, path, item)]
     yield from (item for item in reported if item.streak and item.streak.entry)
     for finding in (*rules.current_failures(evidence, path), *reported):
         ports = _failing_ports(diagnosis, finding)
@@ -162,6 +162,13 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
             yield finding
     yield from at_gateway(diagnosis, path.source, {id for route in path.ingress for id in objects_on(route)})
     yield from _between(diagnosis, path.source, {route.auth_service for route in path.ingress} - {""})
+
+
+def _may_deny(evidence: Evidence, path: Path, denial: Finding) -> bool:
+    """Whether recent denials can be of the path's request, although its verdict allows that for two instances."""
+    return (
+        bool(denial.streak) or evidence.decisions.get((path.source, denial.subject.service)) is Decision.PER_INSTANCE
+    )
 
 
 def _failing_ports(diagnosis: Diagnosis, finding: Finding) -> list[str]:

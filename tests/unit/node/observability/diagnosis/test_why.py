@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from node.backend.protocol.reports import AgentTraffic, PairTraffic
 from node.observability.diagnosis import why
 from node.observability.diagnosis.catalog.paths import HIDDEN
+from node.observability.diagnosis.evidence import Decision
 from node.observability.diagnosis.findings import CAUSES, Reason
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Share, Verdict
@@ -297,6 +298,14 @@ def test_the_denials_of_other_requests_do_not_block_an_allowed_one(by_request: b
     path = Path("web", "api", callers=(WEB,), callees=(API,), verdict=Verdict(by_request=by_request))
     assert explain(path, traffic=traffic).cause == "denied"
     assert explain(replace(path, request=("GET", "/public")), traffic=traffic).cause == "nothing"
+
+
+def test_a_request_that_an_instances_intention_keeps_denying_is_denied() -> None:
+    path = Path("web", "api", callers=(WEB,), callees=(API,), request=("GET", "/admin"))
+    traffic = _denials_by("api")
+    traffic["Pairs"][0]["RefusalCause"] = {"Kind": "deny-permission"}
+    assert explain(path, traffic=traffic).cause == "nothing"
+    assert explain(path, traffic=traffic, decisions={("web", "api"): Decision.PER_INSTANCE}).cause == "denied"
 
 
 def test_one_good_instance_suffices() -> None:
