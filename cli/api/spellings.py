@@ -28,8 +28,7 @@ def _warnings(api: Api, services: list[str]) -> Iterator[str]:
         for other in registered.others(name):
             yield f"the service {other!r} differs from {name!r} only in case, so each can get the other's calls"
     for kind in sorted(ANY_CASE_KINDS):
-        stored = Spellings(entry["Name"] for entry in api.config.entries(kind, _STALE).fetch() or ())
-        for name in filter(stored.others, services):
+        for name in services:
             found = api.config.entry(kind, name, _STALE).find()  # only a cluster that ignores case finds another
             if found is not None and found["Name"] != name:
                 yield f"{kind} {found['Name']!r} applies to {name!r}, because the names differ only in case"

@@ -143,7 +143,11 @@ async def test_a_route_that_a_request_may_get_past_warns(node: Node, earlier: di
 
 
 @pytest.mark.parametrize("destination", ["api", "api-1", "api:api-1", "*"])
-async def test_a_denial_warns_while_the_destinations_agent_is_down(node: Node, destination: str) -> None:
+@pytest.mark.parametrize("others", [0, 150])
+async def test_a_denial_warns_while_the_destinations_agent_is_down(node: Node, destination: str, others: int) -> None:
+    for number in range(2 if destination == "*" and others else others):
+        check = {"CheckID": "serfHealth", "Name": "agent", "Status": "critical"}
+        await register(node, f"dead-{number}", {"Service": "job"}, Check=check)
     path = f"/v1/connect/intentions/exact?source=web&destination={destination}"
     proxy = {"DestinationServiceName": "api", "DestinationServiceID": "api-1"}
     sidecar = {"Kind": "connect-proxy", "Service": "api-sidecar-proxy", "Port": 20000, "Proxy": proxy}
