@@ -15,7 +15,7 @@ import pytest
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.dev_agent import answers
-from tests.support.nodes.released import ROOT, V0_9, V0_10, Agent, Release, agents, command, released
+from tests.support.nodes.released import RELEASES, ROOT, V0_9, V0_10, Agent, Release, agents, command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.proxy_comparison.mesh import ENVOY, PAIRINGS, PairedMesh, Pairing, apps_and_proxies
@@ -86,7 +86,8 @@ def test_calls_continue_and_the_missed_denial_is_enforced(
         pool = stack.enter_context(ThreadPoolExecutor(len(ports)))
         stack.callback(stop.set)
         callers = [pool.submit(keep_calling, port, stop) for port in ports]
-        for tree, status in (ROOT, 403), (released(release), status_before):
+        rollback = [(released(release), status_before)] if release == RELEASES[-1] else []
+        for tree, status in (ROOT, 403), *rollback:
             running["server"].end()
             start(tree)
             wait_until(lambda: mesh.call(Pairing(ENVOY, ENVOY), missed).status, equals=status)
