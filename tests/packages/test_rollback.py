@@ -19,6 +19,7 @@ SIDECARS = {"server-1": "api", "web": "web"}
 PREVIEW, UPGRADE_SERVER, RELOAD, FINALIZE, DOWNGRADE, AWAIT_HEALTH = (
     step.script for step in steps("tasks/rolling-upgrade.md")
 )
+RECOVER = next(step.script for step in steps("tasks/operations.md") if step.title == "Lost quorum")
 CALL = "curl -fsS --max-time 60 localhost:21000/greeting"
 WRITE = 'curl -fsS --max-time 60 -H @writer -X PUT -d "$n" "localhost:8500/v1/kv/writes/$n"'
 TRAFFIC = {
@@ -151,3 +152,32 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     assert_no_write_is_lost(machines)
     assert not take_failed_calls(machines)
     server.wait_for("lictor status")
+
+
+def test_recoveries_in_a_mixed_cluster_reach_old_and_new_agents(machines: Machines, packages: Path) -> None:
+    (package,) = packages.glob("*.deb")
+    server = machines.by_name["server-1"]
+    upgrade(machines, package, "server-1")
+    machines.add("db").upload(package)
+    machines.type("server-1", "lictor join-token create -services db >join.token && scp join.token writer db:")
+    machines.type("db", "apt-get install -y ./lictor_*.deb; lictor setup join -token-file join.token")
+
+    def await_agents(value: str) -> None:
+        for name in ("web", "db"):
+            read = "curl -fsS --max-time 5 -H @writer 'localhost:8500/v1/kv/stage?raw'"
+            machines.by_name[name].wait_for(f"{read} | grep -x {value}")
+            server.wait_for(f"lictor members | grep '^{name} .*alive'")
+
+    server.shell("lictor kv put stage saved; lictor snapshot save mixed.snap; lictor kv put stage later")
+    await_agents("later")
+    server.shell("lictor snapshot restore mixed.snap")
+    await_agents("saved")
+
+    machines.remove("server-2")
+    machines.remove("server-3")
+    server.shell(RECOVER)
+    server.wait_for("lictor kv put stage recovered")
+    await_agents("recovered")
+    assert not take_failed_calls(machines)
+    server.shell("lictor intentions create -deny -replace web api")
+    machines.by_name["web"].wait_for("grep -w 403 /run/calls")
