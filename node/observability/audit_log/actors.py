@@ -84,6 +84,11 @@ class Actors:
         is_cause = command in _ANTI_ENTROPY and lookup_key(caller.token) in self.store().tokens.by_secret_hash
         return caller.token if is_cause else authorizing
 
+    def knows(self, caller: Caller) -> bool:
+        """Whether `actor` can name a caller's token."""
+        secret_hash = lookup_key(caller.token)
+        return not (self._has_acls and secret_hash) or secret_hash in self.store().tokens.by_secret_hash
+
     def actor(self, caller: Caller | None) -> Actor:
         """Return a caller with the identity of its token."""
         caller = caller or self._own

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -30,6 +31,8 @@ from raftstate.model.rows.cluster_keys import query_secret_name
 PER_NODE_MAX = 600
 NAMES_MAX = 20
 TEXT_CHARS_MAX = 500
+TOKEN_CHECKS = 20
+TOKEN_CHECK_INTERVAL_S = 0.05
 _TYPES = {
     Login.spec.name: types.LOGIN,
     LoginCallback.spec.name: types.LOGIN,
@@ -137,6 +140,7 @@ class Events:
         """Record who has received the keys of leaf certificates from a node."""
         if self._put is None:
             return
+        await self._wait_for_tokens([item.caller for item in request.reads])
         source = Caller(UNKNOWN, request.node)
         for item in request.reads:
             caller = from_agent(item.caller, request.node or item.caller.node, item.caller.token)
@@ -152,6 +156,13 @@ class Events:
                 self._record(caller, event)
         if request.omitted and self._key_reads.admit(source):
             self._record(source, _Event(types.SECRET_READ, omitted=request.omitted))
+
+    async def _wait_for_tokens(self, callers: list[Caller]) -> None:
+        """An agent can learn of a new token from the leader before this server has applied it."""
+        for _ in range(TOKEN_CHECKS):
+            if all(map(self.actors.knows, callers)):
+                return
+            await asyncio.sleep(TOKEN_CHECK_INTERVAL_S)
 
     def _named(self, objects: tuple[str, ...]) -> tuple[str, ...]:
         return bounded(_text(named(self.actors.store(), id)) for id in bounded(objects))

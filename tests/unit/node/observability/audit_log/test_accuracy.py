@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.backend.acl.tokens import hash_secret
-from node.backend.protocol.audit_log_rpcs import Record, Refusal, ReportRefusals
+from node.backend.protocol.audit_log_rpcs import KeyRead, Record, Refusal, ReportKeyReads, ReportRefusals
 from node.backend.protocol.callers import API, Caller
 from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.events import Events
@@ -20,6 +21,7 @@ from raftstate.state import commands as c
 from raftstate.state.families import handlers
 from tests.support.state.commands import SETUP, commands_of
 from tests.support.telemetry.audit_records import ACCESSOR, Log
+from tests.support.timing.virtual_time import in_virtual_time
 
 SECRET = "5ec2e700-0000-4000-8000-000000000000"
 PORT_GRANT = c.UpsertIntention(Intention("web", "api", "1", action="allow", ports=("metrics",)), resolve=False)
@@ -96,3 +98,14 @@ async def test_a_secret_in_place_of_an_id_is_hidden(owner: str) -> None:
     records.append(log.write(c.DeleteToken(SECRET)))
     assert len(list(filter(None, records))) == 4
     assert SECRET not in str(records).lower() + events.actors.for_log(refusal.caller)
+
+
+@pytest.mark.parametrize(("lag_s", "accessor"), [(0.3, ACCESSOR), (60.0, "")])
+@in_virtual_time
+async def test_a_key_read_names_a_token_that_this_server_applies_late(lag_s: float, accessor: str) -> None:
+    log = Log()
+    records: list[Record] = []
+    events = Events(Actors(lambda: log.machine.store, "s1", enabled=True, has_acls=True), records.append)
+    asyncio.get_running_loop().call_later(lag_s, log.write, c.UpsertToken(Token(ACCESSOR, hash_secret(SECRET))))
+    await events.keys_read(ReportKeyReads((KeyRead(Caller(API, token=SECRET), 0.0, "GET", "web"),), node="web-1"))
+    assert [record.actor.accessor_id for record in records] == [accessor]
