@@ -12,6 +12,7 @@ from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
 
 WAIT_S = 0.5
 """A registration needs no server, so it does not wait long for one."""
+SINGLE_READS_MAX = 5
 _STALE = {"stale": ""}
 
 
@@ -28,7 +29,15 @@ def _warnings(api: Api, services: list[str]) -> Iterator[str]:
         for other in registered.others(name):
             yield f"the service {other!r} differs from {name!r} only in case, so each can get the other's calls"
     for kind in sorted(ANY_CASE_KINDS):
-        for name in services:
+        for name in _candidates(api, kind, services):
             found = api.config.entry(kind, name, _STALE).find()  # only a cluster that ignores case finds another
             if found is not None and found["Name"] != name:
                 yield f"{kind} {found['Name']!r} applies to {name!r}, because the names differ only in case"
+
+
+def _candidates(api: Api, kind: str, services: list[str]) -> Iterable[str]:
+    """Return the names to look up. For many, one list of the entries is quicker than a read for each."""
+    if len(services) <= SINGLE_READS_MAX:
+        return services
+    stored = Spellings(entry["Name"] for entry in api.config.entries(kind, _STALE).fetch() or ())
+    return filter(stored.others, services)
