@@ -4,8 +4,11 @@ A test of changed behavior belongs here only if the upgrade notes describe the c
 """
 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
+_ONE_REMEDY = "status now advises one command for a local cluster without a quorum"
 
 EXCLUSIONS = {
+    "diagnosis/test_advice_cluster.py::test_cluster_up_and_resume_restore_the_quorum": _ONE_REMEDY,
+    "local_cluster/test_any_node.py::test_a_partition_outlasts_restarts_until_the_advised_command": _ONE_REMEDY,
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),
