@@ -19,6 +19,7 @@ from pytest_lictor import Endpoint
 from pytest_lictor.explore.baseline import Baseline
 from pytest_lictor.explore.calls import Edge, Status, parse_faults
 from pytest_lictor.explore.connection import Connection
+from pytest_lictor.explore.protocols import http2
 from pytest_lictor.explore.protocols.http1 import operation_of
 from pytest_lictor.explore.protocols.http2 import Http2
 from pytest_lictor.explore.relay import Relay
@@ -430,7 +431,8 @@ def test_grpc_faults_hit_one_call_of_a_channel(relay, kind, executed):
     assert seen == ["a", *["b"] * (executed - 1)]
 
 
-def test_a_grpc_stream_is_cut_or_gets_a_chosen_status(relay):
+def test_a_grpc_stream_is_cut_or_gets_a_chosen_status(relay, monkeypatch):
+    monkeypatch.setattr(http2, "GRPC_READ_WAIT_S", 2)  # enough for a busy machine
     rows = grpc.unary_stream_rpc_method_handler(lambda request, context: iter([b"1", b"2", b"3"]))
     recording = inject(relay, "pkg.Db/List #2: error not_found; app -> up, pkg.Db/List #3: cut reply")
     with ThreadPoolExecutor(1) as threads:
@@ -442,13 +444,15 @@ def test_a_grpc_stream_is_cut_or_gets_a_chosen_status(relay):
             def read():
                 stream = channel.unary_stream("/pkg.Db/List")(b"", PATIENCE_S)
                 received = []
+                with suppress(grpc.FutureTimeoutError):
+                    stream.exception(timeout=0.05)  # an app that does not read at once
                 with suppress(grpc.RpcError):
                     received.extend(stream)
                 return received, stream.code().name
 
             assert read() == ([b"1", b"2", b"3"], "OK")
             assert read() == ([], "NOT_FOUND")
-            assert read() in [([b"1"], "UNAVAILABLE"), ([], "UNAVAILABLE")]  # gRPC may drop what it has buffered
+            assert read() == ([b"1"], "UNAVAILABLE")
         server.stop(None).wait()
     assert [call.result for call in recording.calls] == ["OK", "injected: error NOT_FOUND", "injected: cut reply"]
 

@@ -21,6 +21,8 @@ from pytest_lictor.explore.protocols.base import Begin, Close, Protocol, Reset
 from pytest_lictor.explore.protocols.http1 import operation_of, status_of
 from pytest_lictor.explore.protocols.pipe import HELD_BYTES_MAX, Pipe
 
+GRPC_READ_WAIT_S = 0.1
+"""How long an app has to read the message of a cut reply. gRPC drops unread messages when the connection ends."""
 _PREFACE_BYTES = 24
 _FRAME_BYTES_MAX = 16384
 _DATA = 0
@@ -233,6 +235,8 @@ class Http2(Protocol):
         if call.kind is Kind.CUT_REPLY and call.has_body:
             call.affect()
             await self.replies.send(bytes(_first_part(call, frame)))
+            if call.operation.codes is Codes.GRPC:
+                await asyncio.sleep(GRPC_READ_WAIT_S)
             raise Close
 
     async def _read_part(self, stream: int) -> bool:
