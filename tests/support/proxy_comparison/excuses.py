@@ -80,12 +80,16 @@ def guarding_callers(model: Model, request: Request, warnings: Sequence[str]) ->
     if not (is_unusual(request) and model.may_reject_rewrite(request)):
         return
     number = model.route_number(request)
-    if number or ".." in unquote(unquote(request.target.partition("?")[0])):
+    if number or has_parent_segment(request):
         yield ENVOY
     route = f"service-router '{request.upstream}-{BUILTIN}': Routes[{number}]: "
     is_warned = any(text.startswith(route) and "PathRegex" in text for text in warnings)
     if "%" in request.target.partition("?")[0] and is_warned:
         yield BUILTIN
+
+
+def has_parent_segment(request: Request) -> bool:
+    return ".." in unquote(unquote(request.target.partition("?")[0]))
 
 
 def lost_connection_status(pairing: Pairing, protocol: str) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from enum import Enum
 
 from tests.support.proxy_comparison.compare import fulfills
-from tests.support.proxy_comparison.excuses import answers
+from tests.support.proxy_comparison.excuses import answers, has_parent_segment
 from tests.support.proxy_comparison.mesh import BUILTIN, ENVOY, Pairing
 from tests.support.proxy_comparison.model import MANUAL, Model
 from tests.support.proxy_comparison.wire import Outcome, Request
@@ -26,6 +26,19 @@ class Change(Enum):
     CLAIMS = "ignored a permission on a JWT's claim header", BUILTIN, "sees_claims"
     CLIENT_CERT = "or on `X-Forwarded-Client-Cert`", BUILTIN, "sees_client_cert"
     TOKEN = "Envoy matches `Authorization` as it was sent", ENVOY, "sees_token"
+
+
+REWRITE_GUARD = "which a `PrefixRewrite` of `/api` would take out of the new prefix"
+QUOTATIONS = (*(change.quotation for change in Change), REWRITE_GUARD)
+
+
+def is_newly_guarded(model: Model, request: Request, pairing: Pairing, before: Outcome, now: Outcome) -> bool:
+    """`REWRITE_GUARD`: whether a calling Envoy rejects a path that the last release has rewritten and forwarded."""
+    if pairing.caller != ENVOY or now != Outcome(400):
+        return False
+    if not (has_parent_segment(request) and model.may_reject_rewrite(request)):
+        return False
+    return any(fulfills(before, answer.fate, model) for answer in answers(model, request, pairing))
 
 
 def changes_in(model: Model, request: Request, pairing: Pairing, before: Outcome) -> Iterator[Change]:

@@ -14,7 +14,7 @@ from tests.support.proxy_comparison.compare import (
     described,
     first_difference,
 )
-from tests.support.proxy_comparison.intended import Change, changes_in
+from tests.support.proxy_comparison.intended import QUOTATIONS, changes_in, is_newly_guarded
 from tests.support.proxy_comparison.mesh import PairedMesh, Pairing, pairings_of
 from tests.support.proxy_comparison.model import Model
 from tests.support.proxy_comparison.scenario import Scenario
@@ -28,7 +28,7 @@ class ReleaseComparison(Comparison):
         super().__init__(mesh)
         self._previous = previous
         changelog = " ".join((ROOT / "CHANGELOG.md").read_text().split("\n## ")[1].split())
-        missing = [change for change in Change if change.quotation not in changelog]
+        missing = [quotation for quotation in QUOTATIONS if quotation not in changelog]
         assert not missing, f"the newest section of the changelog lacks {missing}"
 
     def differences_after(self, story: faults.Story) -> list[str]:
@@ -60,8 +60,12 @@ class ReleaseComparison(Comparison):
             if changes := set(changes_in(model, request, pairing, outcome)):
                 self.counts.update(f"intended: {change.name}" for change in changes)
                 return ""
+            current = self._mesh.call(pairing, request)
+            if outcome != current and is_newly_guarded(model, request, pairing, outcome, current):
+                self.counts["intended: REWRITE_GUARD"] += 1
+                return ""
             before.add(outcome)
-            now.add(self._mesh.call(pairing, request))
+            now.add(current)
             if before == now:
                 self.counts["unchanged calls"] += 1
                 return ""

@@ -233,3 +233,17 @@ def test_an_intended_change_excuses_only_what_the_last_release_has_answered(chan
         assert changed(pairing, Outcome(503), rules)
         assert changed(pairing, arrival(WITH_TOKEN), rules)
         assert changed(pairing, CONSUMED, [denied, rule("deny", PathExact="/"), ALL | LOGIN])
+
+
+def test_the_new_guard_of_a_rewrite_excuses_only_a_calling_envoy_and_a_path_that_leaves_its_prefix() -> None:
+    def changed(pairing: Pairing, target: str, before: Outcome, status: int = 400) -> str:
+        comparison = ReleaseComparison(mesh_of(Outcome(status), {}), mesh_of(before, {}))
+        route = {"Match": {"HTTP": {"PathPrefix": "/api"}}, "Destination": {"PrefixRewrite": "/v1/"}}
+        return comparison.change(model_of([ALL], [route]), GET._replace(target=target), pairing)
+
+    forwarded = arrival(GET._replace(target="/v1/x"))
+    for pairing in PAIRINGS:
+        assert bool(changed(pairing, "/apiv2/../x", forwarded)) is (pairing.caller != ENVOY)
+        assert changed(pairing, "/apiv2/../x", forwarded, 403)
+        assert changed(pairing, "/apiv2/../x", Outcome(503))
+        assert changed(pairing, "/api/x;y", arrival(GET._replace(target="/v1/x;y")))
