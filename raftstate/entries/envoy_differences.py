@@ -126,6 +126,11 @@ class Difference(Enum):
         "discards the rest of the upload",
         "closes the connection, so the client must read the response although it cannot send",
     )
+    LARGE_EARLY_RESPONSE = (
+        "a response of over 128 KiB before the end of an HTTP/2 upload, to a caller that reads slowly",
+        "forwards all of it",
+        "may reset the stream before it has sent the end",
+    )
     PIPELINING = (
         "a pipelined HTTP/1.1 request while the client has yet to read two responses",
         "responds in order",

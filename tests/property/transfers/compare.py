@@ -8,8 +8,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from tests.property.transfers import http1, http2
-from tests.property.transfers.cases import ENVOY_ROUTES, Case, Event, Observations, Pace, Received
+from tests.property.transfers.cases import ENVOY_ROUTES, Call, Case, Event, Observations, Pace, Received
 from tests.property.transfers.envoy import Envoy
 from tests.property.transfers.paths import Proxies, alpn_of, certificates, proxies
 from tests.property.transfers.wire import Wire, meanwhile, new_socket
@@ -151,6 +152,12 @@ def _duration_s(pace: Pace, case: Case) -> float:
     return pace.pause_s + (size / pace.bytes_per_s if pace.bytes_per_s else 0.0)
 
 
+def _is_reset_early(case: Case, call: Call) -> bool:
+    """`Difference.LARGE_EARLY_RESPONSE`: whether the caller's window may hold back the end of a response."""
+    is_from_envoy = case.route == "envoy-callee" and case.parses_http and case.client == "h2"
+    return is_from_envoy and call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
+
+
 def _summary(case: Case, seen: Observations) -> dict[str, object]:
     """Return what must be equal. A reset discards the data in transit, so its extent is left to chance."""
     summary: dict[str, object] = {}
@@ -161,7 +168,8 @@ def _summary(case: Case, seen: Observations) -> dict[str, object]:
         if call.request.cut:
             summary[f"the end of request {index}"] = request.end
             continue
-        if drops_buffer and case.pipelines and case.client != "h2":  # the earlier responses may be in that buffer
+        is_in_buffer = drops_buffer and case.pipelines and case.client != "h2"  # as the earlier responses may be
+        if is_in_buffer or _is_reset_early(case, call):
             summary[f"response {index} is correct or fails"] = response.is_start_of(call.response)
         else:
             is_reset = call.response.cut == "reset" or (bool(call.response.cut) and drops_buffer)
