@@ -15,7 +15,7 @@ from pathlib import Path
 from cli.compiled import ROOT
 from tests.packages.guides import INSTALLATION, steps
 from tests.support.nodes.processes import need
-from tests.support.nodes.released import V0_5, V0_10, Release, released
+from tests.support.nodes.released import RELEASES, V0_5, Release, released
 from tests.support.plugins.isolation import host_network
 
 PYTHON = "/usr/bin/python3"
@@ -61,7 +61,7 @@ def build_0_5(directory: Path) -> None:
 
 
 def build_last_release(directory: Path) -> None:
-    with source_of(V0_10) as source:
+    with source_of(RELEASES[-1]) as source:
         if (ROOT / DOWNLOADS).exists():
             (source / DOWNLOADS).parent.mkdir(parents=True)
             run("cp", "-a", "--reflink=auto", ROOT / DOWNLOADS, source / DOWNLOADS)  # the build writes to its cache

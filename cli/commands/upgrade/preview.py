@@ -15,6 +15,7 @@ from cli.commands.upgrade import (
     changes_0_9,
     changes_0_10,
     changes_0_11,
+    changes_0_12,
 )
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
@@ -30,6 +31,7 @@ RULES = {
     "0.9.0": changes_0_9.RULES,
     "0.10.0": changes_0_10.RULES,
     "0.11.0": changes_0_11.RULES,
+    "0.12.0": changes_0_12.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
@@ -38,6 +40,7 @@ NOTES = {
     "0.9.0": changes_0_9.NOTES,
     "0.10.0": changes_0_10.NOTES,
     "0.11.0": changes_0_11.NOTES,
+    "0.12.0": changes_0_12.NOTES,
 }
 
 

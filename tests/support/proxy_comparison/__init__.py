@@ -3,5 +3,5 @@
 `scenario` generates them, and `model` says what the manual promises. `ways`, `mesh` and `wire` run them, and
 `compare` judges.
 `faults` does the same for instances that fail. `excuses` computes the deliberate differences.
-`releases` compares each pairing with the last release, and `intended` lists what may have changed.
+`releases` compares each pairing with the last release.
 """

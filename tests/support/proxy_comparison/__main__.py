@@ -3,7 +3,7 @@
 python -m tests.support.proxy_comparison --seeds 500           # new seeds
 python -m tests.support.proxy_comparison --only 7 12 -v        # these seeds, with their entries
 python -m tests.support.proxy_comparison --release instead     # the last release's proxies
-python -m tests.support.proxy_comparison --release beside      # unintended changes since the last release
+python -m tests.support.proxy_comparison --release beside      # changes since the last release
 """
 
 from __future__ import annotations

@@ -45,7 +45,6 @@ class Reading(NamedTuple):
     values_max: int = 100
     """How many different values of a header a regular expression can test."""
     sees_claims: bool = True
-    sees_client_cert: bool = True
     sees_token: bool = True
 
 
@@ -282,7 +281,7 @@ class _Permissions:
             request = request.plus(CLAIM, role_of(request))
         if is_verified and not self._reading.sees_token:
             request = without(request, "authorization")
-        return request if self._reading.sees_client_cert else without(request, CLIENT_CERT)
+        return request
 
     def _first_match(self, request: Request, methods: tuple[str, ...]) -> Entry | None:
         matches = (

@@ -1,11 +1,10 @@
-"""Runs a seed on this release and on the last one, and describes each change that is not intended."""
+"""Runs a seed on this release and on the last one, and describes each change."""
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from itertools import compress
 
-from cli.compiled import ROOT
 from tests.support.proxy_comparison import faults
 from tests.support.proxy_comparison.compare import (
     CONCURRENT_REQUESTS,
@@ -14,7 +13,6 @@ from tests.support.proxy_comparison.compare import (
     described,
     first_difference,
 )
-from tests.support.proxy_comparison.intended import QUOTATIONS, changes_in, is_newly_guarded
 from tests.support.proxy_comparison.mesh import PairedMesh, Pairing, pairings_of
 from tests.support.proxy_comparison.model import Model
 from tests.support.proxy_comparison.scenario import Scenario
@@ -22,14 +20,11 @@ from tests.support.proxy_comparison.wire import Outcome, Request
 
 
 class ReleaseComparison(Comparison):
-    """This release must also follow the manual, so a listed change cannot hide a wrong result."""
+    """This release must also follow the manual, so a fault that both releases have is found too."""
 
     def __init__(self, mesh: PairedMesh, previous: PairedMesh) -> None:
         super().__init__(mesh)
         self._previous = previous
-        changelog = " ".join((ROOT / "CHANGELOG.md").read_text().split("\n## ")[1].split())
-        missing = [quotation for quotation in QUOTATIONS if quotation not in changelog]
-        assert not missing, f"the newest section of the changelog lacks {missing}"
 
     def differences_after(self, story: faults.Story) -> list[str]:
         found = super().differences_after(story)
@@ -52,20 +47,12 @@ class ReleaseComparison(Comparison):
         return found
 
     def change(self, model: Model, request: Request, pairing: Pairing) -> str:
-        """Repeat a request until both releases have shown the same outcomes. Describe an unintended change."""
+        """Repeat a request until both releases have shown the same outcomes. Describe a change."""
         before = set[Outcome]()
         now = set[Outcome]()
         for _ in range(REPETITIONS_MAX if len(model.fates(request)) > 1 else 1):
-            outcome = self._previous.call(pairing, request)
-            if changes := set(changes_in(model, request, pairing, outcome)):
-                self.counts.update(f"intended: {change.name}" for change in changes)
-                return ""
-            current = self._mesh.call(pairing, request)
-            if outcome != current and is_newly_guarded(model, request, pairing, outcome, current):
-                self.counts["intended: REWRITE_GUARD"] += 1
-                return ""
-            before.add(outcome)
-            now.add(current)
+            before.add(self._previous.call(pairing, request))
+            now.add(self._mesh.call(pairing, request))
             if before == now:
                 self.counts["unchanged calls"] += 1
                 return ""

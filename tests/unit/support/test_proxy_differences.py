@@ -12,7 +12,6 @@ import pytest
 from raftstate.entries.envoy_differences import Difference
 from tests.support.proxy_comparison.compare import Comparison
 from tests.support.proxy_comparison.excuses import lost_connection_status
-from tests.support.proxy_comparison.intended import Change
 from tests.support.proxy_comparison.mesh import BUILTIN, ENVOY, PAIRINGS, Pairing
 from tests.support.proxy_comparison.model import Model
 from tests.support.proxy_comparison.releases import ReleaseComparison
@@ -214,36 +213,12 @@ def test_each_proxy_has_one_status_for_a_lost_connection() -> None:
     assert [lost_connection_status(pairing, "http") for pairing in PAIRINGS] == [502, 503, 502, 503]
 
 
-@pytest.mark.parametrize(
-    ("change", "denied"),
-    [
-        (Change.CLAIMS, on_header("deny", "x-role", Exact="admin")),
-        (Change.CLIENT_CERT, on_header("deny", "x-forwarded-client-cert", Suffix="/svc/web")),
-        (Change.TOKEN, on_header("deny", "Authorization", Present=True)),
-    ],
-)
-def test_an_intended_change_excuses_only_what_the_last_release_has_answered(change: Change, denied: Entry) -> None:
-    def changed(pairing: Pairing, before: Outcome, rules: list[Entry]) -> str:
-        comparison = ReleaseComparison(mesh_of(Outcome(403), {}), mesh_of(before, {}))
-        return comparison.change(model_of(rules), WITH_TOKEN, pairing)
+def test_each_change_since_the_last_release_is_reported() -> None:
+    def changed(pairing: Pairing, before: Outcome) -> str:
+        comparison = ReleaseComparison(mesh_of(arrival(GET), {}), mesh_of(before, {}))
+        return comparison.change(model_of([ALL]), GET, pairing)
 
-    rules = [denied, ALL | LOGIN]
     for pairing in PAIRINGS:
-        assert bool(changed(pairing, CONSUMED, rules)) is (pairing.callee != change.callee)
-        assert changed(pairing, Outcome(503), rules)
-        assert changed(pairing, arrival(WITH_TOKEN), rules)
-        assert changed(pairing, CONSUMED, [denied, rule("deny", PathExact="/"), ALL | LOGIN])
-
-
-def test_the_new_guard_of_a_rewrite_excuses_only_a_calling_envoy_and_a_path_that_leaves_its_prefix() -> None:
-    def changed(pairing: Pairing, target: str, before: Outcome, status: int = 400) -> str:
-        comparison = ReleaseComparison(mesh_of(Outcome(status), {}), mesh_of(before, {}))
-        route = {"Match": {"HTTP": {"PathPrefix": "/api"}}, "Destination": {"PrefixRewrite": "/v1/"}}
-        return comparison.change(model_of([ALL], [route]), GET._replace(target=target), pairing)
-
-    forwarded = arrival(GET._replace(target="/v1/x"))
-    for pairing in PAIRINGS:
-        assert bool(changed(pairing, "/apiv2/../x", forwarded)) is (pairing.caller != ENVOY)
-        assert changed(pairing, "/apiv2/../x", forwarded, 403)
-        assert changed(pairing, "/apiv2/../x", Outcome(503))
-        assert changed(pairing, "/api/x;y", arrival(GET._replace(target="/v1/x;y")))
+        assert not changed(pairing, arrival(GET))
+        assert changed(pairing, Outcome(403))
+        assert changed(pairing, arrival(WITH_TOKEN))

@@ -35,6 +35,7 @@ from tests.support.nodes.released import (
     V0_8,
     V0_9,
     V0_10,
+    V0_11,
     Release,
     command,
     released,
@@ -234,6 +235,7 @@ def filled(kind):
         (V0_8, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_9, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_10, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_11, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )

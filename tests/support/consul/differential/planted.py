@@ -469,23 +469,5 @@ IN_OLD_CONSUL = (
     ),
 )
 
-IN_INTENDED = (
-    Planted(
-        "`agent/checks` lists",
-        [local(Check=TTL), local("i2", "db", Check=TTL), *limited("service web read", get("agent/checks"))],
-        ignores_acls,
-    ),
-    Planted(
-        "`_NAME._udp` in DNS",
-        [
-            register("n1", "i1", Tags=["udp"], Check=CHECK | {"Status": "critical"}),
-            register("n2", "i2"),
-            dns("_web._udp.service", "SRV"),
-        ],
-        status(2),
-    ),
-    Planted(
-        "On a server, `agent/services`", [local(), *limited("service web read", get("agent/services"))], other_header
-    ),
-)
+IN_INTENDED: tuple[Planted, ...] = ()
 """Empty this with `intended.INTENDED`."""
