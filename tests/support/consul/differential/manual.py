@@ -1,9 +1,10 @@
-"""Generates the manual's list of differences from the table."""
+"""Generates the manual's list of differences from the tables."""
 
 from __future__ import annotations
 
 from cli.compiled import ROOT
 from tests.support.consul.differential.deliberate import DELIBERATE
+from tests.support.consul.outputs.comparison import subjects
 
 PAGE = ROOT / "docs/reference/consul-differences.md"
 _HEAD = """# Differences in results
@@ -16,10 +17,20 @@ In these cases, Lictor deliberately responds differently from Consul. For valida
 | Difference | Reason |
 |---|---|
 """
+_OUTPUTS_HEAD = """
+## What other programs receive
+
+In these cases, a program that Lictor runs, calls or configures receives something else than it does from Consul.
+
+| Difference | Reason |
+|---|---|
+"""
 
 
 def page() -> str:
-    return _HEAD + "".join(f"| {row.text} | {row.reason} |\n" for row in DELIBERATE)
+    results = [f"| {row.text} | {row.reason} |\n" for row in DELIBERATE]
+    outputs = [f"| {row.text} | {row.reason} |\n" for subject in subjects() for row in subject.deliberate]
+    return "".join([_HEAD, *results, _OUTPUTS_HEAD, *outputs])
 
 
 if __name__ == "__main__":
