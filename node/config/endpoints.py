@@ -41,7 +41,7 @@ def _endpoints(kind: str, hosts: Sequence[str], port: int, listed: Sequence[str]
 
 
 def bind_early(node: NodeConfig) -> None:
-    """Let clients wait for a node that restarts. A first start may wait for its cluster, so it refuses them."""
+    """Let loopback clients wait for a restart. A first start may wait for its cluster, so it refuses them."""
     if os.path.exists(DataDir(node.data_dir).lock_file):
         dns = dns_endpoints(node) if node.dns_port != RESOLVER_PORT else []
         udp = [endpoint._replace(type=socket.SOCK_DGRAM) for endpoint in dns]

@@ -71,6 +71,43 @@ def test_a_client_waits_from_the_early_bind_and_only_a_finished_start_stores(sta
     assert f"http 127.0.0.1 {start.port}" in start.stored
 
 
+@pytest.mark.parametrize("type", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+@pytest.mark.parametrize(
+    ("ips", "expected"),
+    [
+        (["127.0.0.2", "::1"], ["127.0.0.2", "::1"]),
+        (["192.0.2.1", "2001:db8::1", "fe80::1%lo"], []),
+        (["192.0.2.1", "127.0.1.1"], ["127.0.1.1"]),
+    ],
+)
+def test_only_the_loopback_addresses_of_a_name_are_bound_early(
+    start: Start, monkeypatch, type, ips, expected
+) -> None:
+    bind = Mock(side_effect=OSError)
+    monkeypatch.setattr(module, "ips_of", lambda host: ips)
+    monkeypatch.setattr(module, "bound_socket", bind)
+    start.listeners.bind_early([start.http._replace(host="agent.example", type=type)])
+    assert [call.args[0] for call in bind.call_args_list] == expected
+
+
+@pytest.mark.parametrize("host", [ANY_IPV4, pytest.param("::", marks=needs_ipv6)])
+def test_a_wildcard_refuses_clients_until_it_is_served(start: Start, host: str) -> None:
+    endpoint = start.http._replace(host=host, with_ipv4=host == "::")
+    start.listeners.bind_early([endpoint])
+    assert not start.connects()
+    assert not (HAS_IPV6 and start.connects("::1"))
+    start.open(endpoint)
+    assert start.connects()
+
+
+def test_an_inherited_wildcard_keeps_its_clients(start: Start) -> None:
+    endpoint = start.http._replace(host=ANY_IPV4)
+    start.inherit(endpoint)
+    start.listeners.bind_early([endpoint])
+    assert start.connects()
+    start.open(endpoint)[0].accept()[0].close()
+
+
 def test_a_start_that_fails_after_opening_a_socket_refuses_clients(start: Start) -> None:
     start.inherit(start.http)
     start.open(start.http)[0].close()
