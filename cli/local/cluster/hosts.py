@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from cli.api.local_nodes import process_stat
 from cli.errors import CliError, Rejected, UserFacingError
@@ -13,6 +12,7 @@ from cli.local.cluster.ports import listeners
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
+from cli.terminal.output import one_line
 from node.waiting import polls
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
@@ -21,6 +21,18 @@ if TYPE_CHECKING:
 
 _POLL_S = 0.02
 _API_WAIT_S = 3.0
+
+
+class UserService(NamedTuple):
+    """A registration that the user has added to a node, or a declared sidecar that the user runs."""
+
+    id: str
+    is_proxy: bool
+    pid: int
+    """The process that listens on its port; 0 if there is none."""
+
+    def __str__(self) -> str:
+        return f"{one_line(self.id)} (pid {self.pid})" if self.pid else one_line(self.id)
 
 
 class Host:
@@ -63,17 +75,39 @@ class Host:
         names = json.loads(file.read_text()) if file.exists() else []
         return [item.name for item in self.workloads if item.name in names]
 
+    def user_services(self) -> list[UserService] | None:
+        """Return what the user has registered or started here; None if the agent cannot be asked."""
+        if self.cluster.state(self.node) != RUNNING or (self.cluster.config.acl_enabled and not self.cluster.token):
+            return None
+        try:
+            rows = self.cluster.api(self.node, 0.0).agent.services().fetch().values()
+        except UserFacingError:
+            return None
+        others = [row for row in rows if not self._is_supervised(row)]
+        pids = listeners() if others else {}
+        return [
+            UserService(row["ID"], bool(row.get("Kind")), pids.get(row["Port"], 0))
+            for row in others
+            if row["Port"] in pids or self._workload_of(row) is None
+        ]
+
     def user_processes(self) -> list[str]:
         """Describe the proxies and apps that the user has started. Only a running agent knows them."""
-        if self.cluster.state(self.node) != RUNNING:
-            return []
-        agent = self.cluster.api(self.node, 0.0).agent
-        declared = {item.name: item for item in self.workloads}
-        with suppress(UserFacingError):
-            rows = [row for row in agent.services().fetch().values() if not _is_supervised(row, declared)]
-            pids = listeners() if rows else {}
-            return [f"{row['ID']} (pid {pids[row['Port']]})" for row in rows if row["Port"] in pids]
-        return []
+        return [str(service) for service in self.user_services() or () if service.pid]
+
+    def _workload_of(self, row: AgentServiceRow) -> Workload | None:
+        """Return the declared instance or gateway to which a registration belongs."""
+        name = (row.get("Proxy") or {}).get("DestinationServiceID") or row["ID"]
+        return next((item for item in self.workloads if item.name == name), None)
+
+    def _is_supervised(self, row: AgentServiceRow) -> bool:
+        """Whether the supervisor is responsible for the process behind a registration."""
+        workload = self._workload_of(row)
+        if workload is None:
+            return False
+        if row.get("Kind"):
+            return self.cluster.state(workload.proxy or workload.name) != DEAD
+        return bool(workload.command)
 
     def proxies(self) -> list[PartitionedProxy]:
         """Return what the agent knows of its proxies. Raises UserFacingError."""
@@ -89,13 +123,6 @@ class Host:
         """Return the declared instances and gateways whose proxies run."""
         instances = (item for item in self.workloads if item.role != PROXY)
         return [item.name for item in instances if self.cluster.state(item.proxy or item.name) == RUNNING]
-
-
-def _is_supervised(row: AgentServiceRow, declared: dict[str, Workload]) -> bool:
-    """Whether the supervisor has started the process behind a registration."""
-    if row.get("Kind"):
-        return ((row.get("Proxy") or {}).get("DestinationServiceID") or row["ID"]) in declared
-    return row["ID"] in declared and bool(declared[row["ID"]].command)
 
 
 def _hosts(clusters: Sequence[Supervisor]) -> list[Host]:

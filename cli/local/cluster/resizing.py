@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import tomllib
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from cli.errors import CliError, NoLeader, Rejected
-from cli.local.cluster.hosts import Host
+from cli.local.cluster.hosts import Host, UserService
 from cli.local.cluster.layout import MAX_CLIENTS, MAX_SERVERS, Layout, Plan, tables_of, write_config
 from cli.local.cluster.members import declared_nodes, forget, remember, stored_peers
 from cli.local.cluster.mesh import Mesh
@@ -20,14 +21,17 @@ from cli.local.cluster.ports import require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED
 from cli.local.cluster.record import write_record
 from cli.local.cluster.supervisor import NODES_TIMEOUT_S, READY_TIMEOUT_S, Printer, Supervisor
+from cli.terminal.output import one_line
 from node.config.local_cluster import Tables, nodes_in
 from node.waiting import polls, wait_until
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 if TYPE_CHECKING:
     from cli.api.client import Api
 
 _API_WAIT_S = 20.0
 _REPEAT = "Run this command again"
+_STOP_OWN = "Stop any sidecars that you have started there: they get no more intentions"
 _TABLE_START = re.compile(r"^(?=[ \t]*\[)", re.MULTILINE)
 
 
@@ -99,6 +103,8 @@ class Resizer:
         tables = placement.with_default_nodes(tables_of(self._layout.config)) | {"nodes": self._nodes}
         self._config = self._layout.read(tables, self._layout.config, placement)
         self.changes = self._changes()
+        self._uninspected: list[str] = []
+        """The nodes to remove whose agents could not be asked for the user's services."""
 
     def _apply_counts(self, servers: int | None, clients: int | None) -> None:
         roles = [table["role"] for table in self._declared.values()]
@@ -149,7 +155,7 @@ class Resizer:
         return node.data_dir.exists() and not self._layout.started_nodes
 
     def require_safe(self, dir_argument: str) -> None:
-        """Raise UserFacingError, with the steps to take instead, unless the cluster keeps its quorum throughout."""
+        """Raise UserFacingError, with the steps to take instead, if the quorum or the user's services are at risk."""
         changes = self.changes
         if changes.added_servers and changes.removed_servers:
             added = ", ".join(changes.added_servers)
@@ -163,10 +169,33 @@ class Resizer:
         for name, node in self._config.nodes.items():
             if self._layout.started_nodes.get(name, {}).get("role", node.role) != node.role:
                 raise _refusal(f"{name} cannot become a {node.role}", "Give the new node a name of its own", _REPEAT)
+        self._require_unused()
         if (changes.added_servers or changes.removed_servers) and self._is_running():
             self._require_quorum(dir_argument)
         if not changes.removed:
             require_free_ports(self._config.nodes[name] for name in changes.added)
+
+    def _require_unused(self) -> None:
+        """Refuse to remove the user's services. Their sidecars would keep running, and miss all later denials."""
+        descriptions = []
+        pids = []
+        commands = []
+        for node in (name for name in self.changes.removed if name in self._cluster.names):
+            host = Host(self._cluster, node)
+            declared = {workload.name for workload in host.workloads}
+            found = host.user_services()
+            if found is None:
+                self._uninspected.append(node)
+            elif services := [service for service in found if service.is_proxy or service.id not in declared]:
+                descriptions.append(f"{node} has {', '.join(map(str, services))}")
+                pids += (str(service.pid) for service in services if service.is_proxy and service.pid)
+                commands += _deregistrations(services, self._cluster.http_addr(node))
+        if not descriptions:
+            return
+        steps = [f"Stop your proxies: kill {' '.join(dict.fromkeys(pids))}"] if pids else []
+        steps += (f"If it is still registered: {command}" for command in commands)
+        reason = f"this would remove what you have registered or started: {'; '.join(descriptions)}"
+        raise _refusal(reason, *steps, _REPEAT)
 
     def _is_running(self) -> bool:
         return any(self._cluster.state(name) != DEAD for name in self._cluster.names)
@@ -269,6 +298,8 @@ class Resizer:
         self._report(f"{text}. Its data stays in {os.path.relpath(node.data_dir)}" if node else text)
         if left:
             self._report(f"You have started these on {name}, and they still run: {', '.join(left)}")
+        elif name in self._uninspected:
+            self._report(f"The processes of {name} are unknown, because its agent could not be asked. {_STOP_OWN}")
 
     def _remove_peer(self, name: str) -> int:
         """Take a server out of Raft while it still runs, and return the number of voters."""
@@ -291,6 +322,13 @@ class Resizer:
                     return
                 api.agent.force_leave(name, {})
         self._report(f"Warning: {name} is still in the catalog. To remove it: lictor force-leave {name}")
+
+
+def _deregistrations(services: Sequence[UserService], address: str) -> list[str]:
+    """Return the commands that deregister services. A sidecar is deregistered together with its service."""
+    sidecars = {service.id + SIDECAR_SUFFIX for service in services}
+    ids = (one_line(service.id) for service in services if service.id not in sidecars)
+    return [f"lictor services deregister -http-addr {shlex.quote(address)} -id={shlex.quote(id)}" for id in ids]
 
 
 def _voters(count: int) -> str:

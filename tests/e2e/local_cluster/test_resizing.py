@@ -104,6 +104,35 @@ def test_a_server_that_is_deleted_from_the_file_stays_until_that_is_applied(proj
     assert {row["node"] for row in project.status().values() if row["role"] == "service"} == {"client-1"}
 
 
+def test_a_node_with_the_users_services_stays_until_the_advised_steps_are_taken(project):
+    project.run(f"cluster up -servers 1 -clients 2 -port-offset {cluster_offset(1, 2)}")
+    project.run("services register -http-addr client-2 -name idle")
+    project.run("services register -http-addr client-2 -name api")
+    file = project.directory / "lictor-data/cluster.toml"
+    before = file.read_text()
+    connect = [*LICTOR, "connect", "-http-addr", "client-2", "-service-id", "api"]
+    with subprocess.Popen(connect, cwd=project.directory, stderr=subprocess.DEVNULL) as sidecar:
+        try:
+            wait_until(lambda: "api-sidecar-proxy" in project.run("catalog services -http-addr client-2").stdout)
+            refusal = project.run("cluster up -clients 1", code=1).stderr
+        finally:
+            sidecar.terminate()
+    assert f"client-2 has api, api-sidecar-proxy (pid {sidecar.pid}), idle" in refusal
+    assert f"kill {sidecar.pid}\n" in refusal
+    assert file.read_text() == before
+    assert members(project) == ["client-1", "client-2", "server-1"]
+
+    assert "client-2 has api, idle" in project.run("cluster up -clients 1", code=1).stderr
+    for command in re.findall("lictor (services deregister .*)", refusal):
+        project.run(command)
+    assert "unknown" not in project.run("cluster up -clients 1").stderr
+
+    project.run("services register -http-addr client-1 -name idle")
+    project.run("cluster kill client-1")
+    assert "The processes of client-1 are unknown" in project.run("cluster up -clients 0").stderr
+    assert members(project) == ["server-1"]
+
+
 def test_servers_without_data_start_together_with_new_ones(project):
     offset = cluster_offset(3, 0)
     file = project.directory / "cluster.toml"
