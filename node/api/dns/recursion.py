@@ -46,13 +46,14 @@ class Recursors:
 
     async def addresses(self, name: DNSLabel) -> list[Address]:
         """Return a host's IPv4 and IPv6 addresses."""
-        result: list[Address] = []
-        for kind in (QTYPE.A, QTYPE.AAAA):
-            request = DNSRecord(q=DNSQuestion(name, kind))
-            request.header.rd = 1
-            reply = await self.forward(request, udp=True)
-            result += addresses_in(reply) if reply is not None else []
-        return result
+        ipv4, ipv6 = await asyncio.gather(self._addresses(name, QTYPE.A), self._addresses(name, QTYPE.AAAA))
+        return ipv4 + ipv6
+
+    async def _addresses(self, name: DNSLabel, kind: int) -> list[Address]:
+        request = DNSRecord(q=DNSQuestion(name, kind))
+        request.header.rd = 1
+        reply = await self.forward(request, udp=True)
+        return addresses_in(reply) if reply is not None else []
 
 
 def recursor_endpoint(server: str) -> tuple[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,11 +18,12 @@ from hypothesis import strategies as st
 from node.api.dns.answers import Zone
 from node.api.dns.instances import Instances, Target
 from node.api.dns.message import Address
+from node.api.dns.recursion import Recursors
 from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
 from tests.support.api.dns import ask, resolving, settle, values
-from tests.support.promises import eventually
+from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.log import at_level
 
 
@@ -443,3 +445,17 @@ async def test_queries_are_charged_to_their_client_in_the_fair_queue(tmp_path: P
         usage = scheduler().ledger.recent()[Party(node.agent.options.node, "", "DNS")]
         assert usage.requests == 1
         assert usage.cpu_s > 0
+
+
+async def test_a_dead_recursor_delays_an_external_address_only_once() -> None:
+    """The queries for both families wait for it at the same time."""
+    with socket.socket(type=socket.SOCK_DGRAM) as dead:
+        dead.bind(("127.0.0.1", 0))
+        dead.setblocking(False)
+        recursors = Recursors(["{}:{}".format(*dead.getsockname())], timeout_s=3600.0)
+        lookup = asyncio.create_task(recursors.addresses(DNSLabel("db.example")))
+        async with asyncio.timeout(PATIENCE_S):
+            queries = [await asyncio.get_running_loop().sock_recv(dead, 512) for _ in range(2)]
+        lookup.cancel()
+        await asyncio.wait([lookup])
+    assert {DNSRecord.parse(query).q.qtype for query in queries} == {QTYPE.A, QTYPE.AAAA}
