@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Sequence
 
 from msgspec import UNSET
@@ -19,6 +18,8 @@ from node.backend.protocol.reports import AgentProbeRequest
 from node.backend.selection.listed_instances import instances_query, remote_endpoints
 from node.backend.selection.proxy_settings import endpoints_of
 from node.observability.traffic import older
+from proxy.net.os_errors import reason_of
+from raftstate.lookups import connect_in_turn
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
 from raftstate.model.rows.catalog import InstanceHealth
@@ -95,11 +96,11 @@ async def _connect(callee: Endpoint) -> ProbeResult:
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            _, writer = await asyncio.open_connection(callee.address, callee.port)
+            _, writer = await connect_in_turn(callee.address, lambda ip: asyncio.open_connection(ip, callee.port))
     except TimeoutError:
         return ProbeResult("timeout", f"no response within {CONNECT_TIMEOUT_S:g} s", address)
     except OSError as error:
         cause = "no-descriptors" if error.errno in (errno.EMFILE, errno.ENFILE) else "refused"
-        return ProbeResult(cause, os.strerror(error.errno) if error.errno else str(error), address)
+        return ProbeResult(cause, reason_of(error), address)
     writer.transport.abort()
     return ProbeResult("", "", address)

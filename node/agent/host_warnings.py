@@ -61,7 +61,7 @@ async def _report_dns_forwarding(agent: LocalAgent, dns_port: int) -> None:
     previous = ""
     for _ in rounds():
         await asyncio.sleep(FORWARDING_INTERVAL_S)
-        warning = await asyncio.to_thread(forwarding_warning, dns_port)
+        warning = await forwarding_warning(dns_port)
         agent.set_node_warning("dns-forwarding", warning if previous else "")
         previous = warning
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
-import socket
 from contextlib import suppress
 from ipaddress import IPv4Address
 from pathlib import Path
+
+from raftstate.lookups import ip_of, resolve
 
 HEADER = "# Written by `lictor setup dns`, and deleted by `lictor setup dns -remove`.\n"
 OWN_DOMAIN = "lictor"
@@ -27,25 +29,27 @@ def probe_name(zone: str) -> tuple[str, str]:
     return f"{address.packed.hex()}.addr.{zone}", str(address)
 
 
-def forwarding_warning(port: int) -> str:
-    """Return what is wrong with the forwarding to this DNS port; empty if it works or was never set up. Blocks."""
-    if _forwards_to(RESOLVED_FILE, port):
+async def forwarding_warning(port: int) -> str:
+    """Return what is wrong with the forwarding to this DNS port; empty if it works or was never set up."""
+    if await asyncio.to_thread(_forwards_to, port, RESOLVED_FILE):
         return "systemd-resolved also sends ordinary names to the agent: as root, run lictor setup dns"
-    is_set_up = any(_forwards_to(file, port) for file in (LINK_UNIT_FILE, DNSMASQ_FILE, NETWORK_MANAGER_FILE))
-    if is_set_up and not _reaches_agent():
+    is_set_up = await asyncio.to_thread(_forwards_to, port, LINK_UNIT_FILE, DNSMASQ_FILE, NETWORK_MANAGER_FILE)
+    if is_set_up and not await _reaches_agent():
         return "the host's resolver no longer forwards mesh names to the agent: as root, run lictor setup dns"
     return ""
 
 
-def _forwards_to(file: Path, port: int) -> bool:
-    with suppress(OSError):
-        text = file.read_text(errors="replace")
-        return text.startswith(HEADER) and (f":{port}\n" in text or f"#{port}\n" in text)
+def _forwards_to(port: int, *files: Path) -> bool:
+    for file in files:
+        with suppress(OSError):
+            text = file.read_text(errors="replace")
+            if text.startswith(HEADER) and (f":{port}\n" in text or f"#{port}\n" in text):
+                return True
     return False
 
 
-def _reaches_agent() -> bool:
+async def _reaches_agent() -> bool:
     name, address = probe_name(f"{OWN_DOMAIN}.")
     with suppress(OSError):
-        return socket.gethostbyname(name) == address
+        return address in map(ip_of, await resolve(name))
     return False

@@ -14,7 +14,8 @@ from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.reachable import accepts_connections, probe_port
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import SocketSource, TcpTransport, numeric_address, resolve
+from proxy.net.tcp import SocketSource, TcpTransport, numeric_address
+from raftstate.lookups import resolve
 from raftstate.model.proxy.sidecar import SidecarSelf
 from raftstate.model.values.address import LOOPBACK
 

@@ -26,7 +26,8 @@ from proxy.mux.probes import probe_name
 from proxy.net.adoption import adopt_streams
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
-from proxy.net.tcp import numeric_address, resolve
+from proxy.net.tcp import numeric_address
+from raftstate.lookups import resolve
 from raftstate.model.proxy.sidecar import (
     CONNECTION_CAUSES,
     NOT_RELAYED,

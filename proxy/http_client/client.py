@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import socket
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -27,6 +28,7 @@ from proxy.http_client.policy import Policy
 from proxy.net.light_aiohttp import aiohttp
 from proxy.net.os_errors import reason_of
 from proxy.net.tls_client import tls_client_context
+from raftstate.lookups import ip_of, resolve
 
 Headers = Mapping[str, str] | Sequence[tuple[str, str]]
 StreamedResponse: TypeAlias = aiohttp.ClientResponse
@@ -38,6 +40,32 @@ class HttpResponse(msgspec.Struct, frozen=True):
     status: int
     headers: CIMultiDictProxy[str]
     body: bytes
+
+
+class Resolver(aiohttp.abc.AbstractResolver):
+    """Gives aiohttp the addresses from `raftstate.lookups`, of both families."""
+
+    def __init__(self, *, is_server: bool = False) -> None:
+        self._is_server = is_server
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[aiohttp.abc.ResolveResult]:
+        addresses = await resolve(host, port, is_server=self._is_server, flags=socket.AI_ADDRCONFIG)
+        return [
+            {
+                "hostname": host,
+                "host": ip_of(address),
+                "port": port,
+                "family": address[0],
+                "proto": socket.IPPROTO_TCP,
+                "flags": socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+            }
+            for address in addresses
+        ]
+
+    async def close(self) -> None:
+        pass
 
 
 class HttpClient:
@@ -106,7 +134,7 @@ class HttpClient:
     def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=self._connections_max),
+                connector=aiohttp.TCPConnector(limit=self._connections_max, resolver=Resolver()),
                 headers=self._headers,
                 cookie_jar=aiohttp.DummyCookieJar(),
             )

@@ -9,7 +9,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
-from proxy.net.tcp import Address, numeric_address, resolve
+from proxy.net.tcp import Address, numeric_address
+from raftstate.lookups import resolve
 from raftstate.model.rows.mesh_gateway import HostPort
 
 CONNECT_TIMEOUT_S = 4.0

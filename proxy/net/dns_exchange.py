@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 
+from raftstate.lookups import connect_in_turn
+
 HEADER_BYTES = 12
 
 
@@ -20,7 +22,7 @@ async def exchange_udp(sock: socket.socket, query: bytes) -> bytes:
 
 async def exchange_tcp(host: str, port: int, query: bytes) -> bytes:
     """Query a server over a new connection. Raises OSError or asyncio.IncompleteReadError."""
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await connect_in_turn(host, lambda ip: asyncio.open_connection(ip, port))
     try:
         writer.write(len(query).to_bytes(2) + query)
         length = int.from_bytes(await reader.readexactly(2))

@@ -11,13 +11,13 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import zip_longest
 from typing import Any, Final, TypeVar
 
+from raftstate.lookups import Address
+
 ATTEMPT_DELAY_S = 0.25
 """The Connection Attempt Delay that RFC 8305, section 5, recommends."""
 KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 """The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in total."""
 
-Address = tuple[int, tuple[Any, ...]]
-"""Address family, and the address in that family's form."""
 T = TypeVar("T")
 S = TypeVar("S", bound=socket.SocketType)
 

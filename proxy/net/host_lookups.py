@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import resolve
+from raftstate.lookups import resolve
 
 TIMEOUT_S = 2.0
 CACHE_S = 5.0

@@ -8,14 +8,14 @@ log each one.
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, Address, connect_socket, interleave, race
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, connect_socket, interleave, race
 from raftstate.backoff import Backoff
+from raftstate.lookups import resolve
 
 PROBE_TIMEOUT_S = 1.0
 _LINGER_RESET = struct.pack("ii", 1, 0)
@@ -26,23 +26,11 @@ SocketFactory = Callable[[int, int], socket.socket]
 
 async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.socket) -> None:
     """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
-    addresses = interleave(await look_up(host, port))
+    addresses = interleave(await resolve(host, port))
     if len(addresses) == 1:
         await probe_address(new_socket, *addresses[0])
     else:
         await race((probe_address(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
-
-
-async def look_up(host: str, port: int) -> list[Address]:
-    """Return the addresses of a host. Only a name needs a thread, which costs more than a probe. Raises OSError."""
-    try:
-        try:
-            infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        except socket.gaierror:
-            infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except ValueError as error:  # user input: empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    return [(family, address) for family, _, _, _, address in infos]
 
 
 def start_polls() -> Backoff:

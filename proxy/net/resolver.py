@@ -7,7 +7,8 @@ import socket
 from concurrent.futures import Future
 from contextlib import suppress
 
-from proxy.net.tcp import Address, resolve
+from proxy.net.tcp import Address
+from raftstate.lookups import TooManyLookups, resolve
 
 TRIES = 2
 
@@ -44,6 +45,8 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
         # The system may have other sources than DNS and /etc/hosts, and has better error messages.
         try:
             return await resolve(host, port), 0.0
+        except TooManyLookups:
+            raise
         except socket.gaierror as failure:
             if error.args and error.args[0] in (pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA):
                 raise NameNotFound(failure.errno, f"DNS has no address for {host}") from None

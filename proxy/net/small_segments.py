@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 
-from proxy.net.happy_eyeballs import Address, open_socket
+from proxy.net.happy_eyeballs import open_socket
 from proxy.net.tcp import with_socket
+from raftstate.lookups import Address
 
 SMALL_SEGMENT_BYTES = 1220
 """Fits the smallest MTU that IPv6 allows, and so practically every tunnel."""

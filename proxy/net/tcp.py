@@ -23,10 +23,10 @@ from typing import Any, Final
 
 from proxy.net.closing import STALL_S
 from proxy.net.happy_eyeballs import KEEPALIVE as KEEPALIVE
-from proxy.net.happy_eyeballs import Address as Address
 from proxy.net.happy_eyeballs import dial_first
 from proxy.net.poller import PEER_CHECKS, READ, READ_WRITE, Handler, Poller
 from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
+from raftstate.lookups import Address as Address
 
 READ_FIRST_BYTES: Final = 16 * 1024
 READ_MAX_BYTES: Final = 256 * 1024
@@ -753,12 +753,3 @@ def numeric_address(host: str, port: int) -> Address | None:
             continue
         return family, (host, port)
     return None
-
-
-async def resolve(host: str, port: int) -> list[Address]:
-    """Return the addresses of a host name. Raises OSError, also for an invalid name."""
-    try:
-        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except ValueError as error:  # user input: empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    return [(family, address) for family, _, _, _, address in address_infos]

@@ -23,6 +23,7 @@ from typing import Any
 
 from raftstate.backoff import Backoff
 from raftstate.errors import RaftError
+from raftstate.lookups import connect_in_turn
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.transport.link import (
     FRAME_BYTES_MAX,
@@ -288,7 +289,9 @@ class TlsPeerTransport:
         loop = asyncio.get_running_loop()
         sender = Sender(self._lane_of, self._queue_bytes_max, self._queue_frames_max)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            tcp, _ = await loop.create_connection(asyncio.Protocol, host, port)
+            tcp, _ = await connect_in_turn(
+                host, lambda ip: loop.create_connection(asyncio.Protocol, ip, port), is_server=True
+            )
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 transport = await loop.start_tls(tcp, sender, self.context, server_hostname=host)

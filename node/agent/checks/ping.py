@@ -15,6 +15,7 @@ from functools import cache
 from node.agent.checks.resolving import Resolve, connect_first
 from node.agent.checks.runner import CheckResult, Probe
 from node.errors import reason_of
+from raftstate import lookups
 from raftstate.model.rows.catalog import CRITICAL, PASSING
 
 ALIVE_OUTPUT = "Node alive or reachable"
@@ -54,7 +55,7 @@ async def ping(host: str) -> None:
     """Return once the host replies. Raises OSError if it does not."""
     loop = asyncio.get_running_loop()
     token = os.urandom(16)
-    family, _, _, _, destination = (await loop.getaddrinfo(host, 0, type=socket.SOCK_DGRAM))[0]
+    family, destination = (await lookups.resolve(host))[0]
     with _socket(family) as sock:
         sock.setblocking(False)
         sock.connect(destination)

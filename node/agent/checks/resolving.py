@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-import errno
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
+from raftstate import lookups
 from raftstate.model.values.address import is_ip
 from raftstate.model.values.internal_address import internal_address_kind
 
@@ -27,11 +26,7 @@ async def all_addresses(host: str) -> list[str]:
     """Return all of a host's addresses. Raises OSError."""
     if is_ip(host):
         return [host]
-    try:
-        address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except ValueError as error:  # empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    return list(dict.fromkeys(str(address[0]) for *_, address in address_infos))
+    return list(dict.fromkeys(str(address[0]) for _, address in await lookups.resolve(host)))
 
 
 async def external_addresses(host: str) -> list[str]:

@@ -46,6 +46,7 @@ from node.errors import (
 from node.security.tls.contexts import ALPN_LINK, ALPN_RENEWAL, ALPN_RPC, ALPN_RPC_PACED, Peer, peer_of
 from node.security.tls.validity import CertificateExpired
 from proxy.net.adoption import adopt_transport
+from raftstate.lookups import resolve
 from raftstate.model.values.address import host_port
 from raftstate.timeouts import Timeouts
 
@@ -441,8 +442,8 @@ async def _connect(address: tuple[str, int]) -> socket.socket:
     """Return a TCP connection to the first of the host's addresses that accepts one. Raises OSError."""
     loop = asyncio.get_running_loop()
     last_error: OSError = OSError(f"{address[0]} has no address")
-    for family, kind, protocol, _, socket_address in await loop.getaddrinfo(*address, type=socket.SOCK_STREAM):
-        sock = socket.socket(family, kind, protocol)
+    for family, socket_address in await resolve(*address, is_server=True):
+        sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             sock.setblocking(False)
             await loop.sock_connect(sock, socket_address)

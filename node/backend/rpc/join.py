@@ -36,6 +36,7 @@ from node.security.join_port.port import Certificates
 from node.security.tls.certificates import create_csr, require_node
 from node.security.tls.contexts import ALPN_JOIN, Peer
 from node.security.tls.join_tokens import DATACENTER, JoinToken
+from raftstate.lookups import connect_in_turn
 from raftstate.model.levels import LEVEL
 from raftstate.model.values.address import host_port
 
@@ -73,10 +74,15 @@ async def authenticated_connection(
     context.verify_mode = ssl.CERT_NONE  # the token proof replaces these checks
     context.set_alpn_protocols([ALPN_JOIN])
     early = EarlyData()
+    host, port = address
+
+    async def connect(ip: str) -> tuple[asyncio.Transport, EarlyData]:
+        loop = asyncio.get_running_loop()
+        return await loop.create_connection(lambda: early, ip, port, ssl=context, server_hostname="")
+
     try:
         async with asyncio.timeout(connect_timeout_s):
-            loop = asyncio.get_running_loop()
-            transport, _ = await loop.create_connection(lambda: early, *address, ssl=context, server_hostname="")
+            transport, _ = await connect_in_turn(host, connect, is_server=True)
     except (OSError, TimeoutError) as error:
         raise Unreachable(
             f"no server accepts joins at {endpoint} ({str(error) or 'timed out'}): check the address"

@@ -42,6 +42,7 @@ from node.security.tls.validity import EXPIRED, trust_anchor
 from node.tasks import Tasks
 from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
+from raftstate.lookups import resolve
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.transport.notice_link import ALPN_NOTICES
 
@@ -230,9 +231,7 @@ class Listener:
         return port
 
     async def _listen(self, host: str, port: int) -> int:
-        loop = asyncio.get_running_loop()
-        addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, _, _, _, address = addresses[0]
+        family, address = (await resolve(host, port, is_server=True))[0]
         listening = socket.create_server(address[:2], family=family, backlog=BACKLOG)
         self._acceptor.add(listening)
         return int(listening.getsockname()[1])

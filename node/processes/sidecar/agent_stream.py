@@ -19,7 +19,7 @@ from proxy.control.agent_client import AgentEndpoint, Streams
 from proxy.control.stream import AgentNotReady, StreamError, StreamRejected, UpdateStream
 from proxy.net.happy_eyeballs import dial_first
 from proxy.net.namespace import NamespaceLink, loopback_for
-from proxy.net.reachable import look_up
+from raftstate import lookups
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import CRITICAL
 from raftstate.model.values.address import LOOPBACK
@@ -38,7 +38,8 @@ def _endpoint_at(address: AgentAddress, api: ApiClient) -> AgentEndpoint:
             return await asyncio.open_unix_connection(address.path)
         context = tls_context() if address.scheme == "https" else None
         server_name = None if context is None else api.tls.server_name or address.host
-        sock = cast(socket.socket, await dial_first(await look_up(address.host, address.port)))
+        addresses = await lookups.resolve(address.host, address.port, is_server=True)
+        sock = cast(socket.socket, await dial_first(addresses))
         return await asyncio.open_connection(sock=sock, ssl=context, server_hostname=server_name)
 
     def redirected(path: str, location: str) -> AgentEndpoint | None:

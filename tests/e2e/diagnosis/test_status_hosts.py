@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from functools import partial
 from pathlib import Path
@@ -11,6 +12,7 @@ from dnslib import DNSRecord
 from msgspec.structs import replace
 
 from cli.commands.setup.dns.configuration import Forwarding, for_dnsmasq
+from raftstate.lookups import Address
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.ports import free_ports
 from tests.support.promises import eventually
@@ -50,18 +52,19 @@ async def test_followers_that_cannot_reach_each_other(tmp_path: Path, monkeypatc
 
 
 async def test_lost_dns_forwarding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def not_forwarded(name: str) -> str:
+    async def not_forwarded(name: str) -> list[Address]:
         raise socket.gaierror
 
-    def forwarded(name: str) -> str:
-        return str(DNSRecord.parse(DNSRecord.question(name).send("127.0.0.1", port, timeout=1)).a.rdata)
+    async def forwarded(name: str) -> list[Address]:
+        reply = await asyncio.to_thread(DNSRecord.question(name).send, "127.0.0.1", port, timeout=1)
+        return [(socket.AF_INET, (str(DNSRecord.parse(reply).a.rdata), 0))]
 
     (port,) = free_ports(1)
     file = tmp_path / "dnsmasq.conf"
     file.write_text(for_dnsmasq(Forwarding("127.0.0.1", port, ("lictor",)), file)[file])
     monkeypatch.setattr("node.host.dns_forwarding.DNSMASQ_FILE", file)
     monkeypatch.setattr("node.agent.host_warnings.FORWARDING_INTERVAL_S", 0.05)
-    monkeypatch.setattr(socket, "gethostbyname", not_forwarded)
+    monkeypatch.setattr("node.host.dns_forwarding.resolve", not_forwarded)
     async with federation(tmp_path, datacenters=0) as fed:
         datacenter = fed.add("dc1", clients=1)
         nodes = datacenter.config.nodes
@@ -69,5 +72,5 @@ async def test_lost_dns_forwarding(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         await datacenter.start()
         lost = partial(findings, datacenter, ": the host's resolver no longer forwards")
         await eventually(lost, equals=["client-1"])
-        monkeypatch.setattr(socket, "gethostbyname", forwarded)
+        monkeypatch.setattr("node.host.dns_forwarding.resolve", forwarded)
         await eventually(lost, equals=[])

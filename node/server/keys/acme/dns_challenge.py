@@ -5,10 +5,8 @@ A leader that crashes can leave TXT records behind, which are harmless.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import logging
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 
@@ -25,6 +23,7 @@ from node.host.process_group import run_in_group
 from node.server.keys.acme.schedule import OrderError
 from node.server.keys.acme.transport import base64url
 from raftstate.entries.kinds.acme_dns import DynamicUpdate
+from raftstate.lookups import ip_of, resolve
 from raftstate.model.rows.acme import AcmeChallenge
 
 log = logging.getLogger("lictor.acme")
@@ -78,8 +77,7 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
     """Add or remove one TXT record by a TSIG-signed update (RFC 2136, RFC 8945)."""
     host, port = settings.endpoint
     try:
-        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        addresses = [str(item[4][0]) for item in address_infos]
+        addresses = [ip_of(address) for address in await resolve(host, port)]
         key = dns.tsig.Key(settings.key_name, secret, settings.algorithm or "hmac-sha256")
         zone = settings.zone or await _zone_of(name, key, addresses, port)
         if not dns.name.from_text(name).is_subdomain(dns.name.from_text(zone)):

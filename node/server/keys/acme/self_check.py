@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from collections.abc import Iterable
 
@@ -11,6 +10,7 @@ from cryptography import x509
 
 from proxy.identity.challenge_tls import ACME_IDENTIFIER_OID, PROTOCOL, acme_identifier
 from raftstate.entries.kinds.acme_certificate import HTTP_01, HTTP_PORT, HTTPS_PORT
+from raftstate.lookups import ip_of, resolve
 from raftstate.model.rows.acme import AcmeChallenge, challenge_path
 from raftstate.model.values.address import host_port
 from raftstate.model.values.internal_address import internal_address_kind
@@ -25,10 +25,10 @@ async def resolve_host(host: str) -> list[str] | None:
     Internal addresses are omitted: a server's own name may resolve to one, but no CA connects there.
     """
     try:
-        infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # UnicodeError: a label that is too long
+        addresses = await resolve(host)
+    except OSError:
         return None
-    return [item for item in dict.fromkeys(str(item[4][0]) for item in infos) if not internal_address_kind(item)]
+    return [ip for ip in dict.fromkeys(map(ip_of, addresses)) if not internal_address_kind(ip)]
 
 
 async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> str:

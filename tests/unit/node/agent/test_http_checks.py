@@ -70,10 +70,10 @@ async def test_an_external_service_cannot_redirect_to_an_internal_address() -> N
 
 
 async def test_only_the_external_addresses_of_a_hostname_are_checked(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def resolve(host: str, port: object, **options: object) -> list[tuple[Any, ...]]:
+    def resolve(host: str, port: object, **options: object) -> list[tuple[Any, ...]]:
         return [(0, 0, 0, "", (address, 0)) for address in ("::1", "192.0.2.7", "127.0.0.1", "192.0.2.8")]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     assert await external_addresses("db.example") == ["192.0.2.7", "192.0.2.8"]
 
 

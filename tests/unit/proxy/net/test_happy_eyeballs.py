@@ -27,11 +27,11 @@ WAIT_S = 10.0
 async def port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
     """The port of a host whose first address drops connection attempts, because its accept queue is full."""
 
-    async def getaddrinfo(host: str, port: int | None, **_: Any) -> list[Any]:
+    def getaddrinfo(host: str, port: int | None, *_: Any, **__: Any) -> list[Any]:
         addresses = (SILENT, LIVE) if host == "two.example" else (host,)
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (address, port or 0)) for address in addresses]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     with (
         serving_http(Mirror) as port,
         socket.create_server((SILENT, port), backlog=0),

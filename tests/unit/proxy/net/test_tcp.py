@@ -17,7 +17,8 @@ import pytest
 from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.tcp import TcpTransport, numeric_address, resolve
+from proxy.net.tcp import TcpTransport, numeric_address
+from raftstate.lookups import resolve
 from tests.support.promises import eventually, promptly
 from tests.support.timing.both_loops import all_loops
 

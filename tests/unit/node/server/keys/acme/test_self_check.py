@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from typing import Any
 
@@ -42,10 +41,10 @@ async def test_internal_addresses_are_not_dialled(monkeypatch: pytest.MonkeyPatc
     """As with a server's own name in its /etc/hosts."""
     (port,) = free_ports(1)
 
-    async def inside(host: str, *_: Any, **__: Any) -> list[Any]:
+    def inside(host: str, *_: Any, **__: Any) -> list[Any]:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.1.1", 0))]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", inside, raising=False)
+    monkeypatch.setattr(socket, "getaddrinfo", inside)
     monkeypatch.setattr(self_check, "HTTP_PORT", port)
     assert await self_check.resolve_host("shop.example") == []
     assert await self_check.challenge_problems([ASKED], HTTP_01) == ""
