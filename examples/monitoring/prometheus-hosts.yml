@@ -17,6 +17,7 @@ scrape_configs:
     tls_config: {ca_file: lictor-ca.pem}
     static_configs:
       - targets: ["10.0.0.1:8501", "10.0.0.2:8501", "10.0.0.3:8501"]
+        labels: {datacenter: dc1}  # the alerts tell datacenters apart by this label
 
   # The findings of `lictor status`, about all hosts. Two servers are asked, in case one is down.
   - job_name: lictor-status

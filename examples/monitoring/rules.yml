@@ -1,3 +1,4 @@
+# If you scrape several datacenters, give each one's targets a `datacenter` label or a job of their own.
 groups:
   - name: lictor-servers
     rules:
@@ -10,7 +11,7 @@ groups:
           action: "Check its log (journalctl -u lictor-agent) and restart it. If the host is gone for good: lictor force-leave NODE"
 
       - alert: LictorNoLeader
-        expr: max(lictor_raft_leader) == 0
+        expr: max by (job, datacenter) (lictor_raft_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -18,7 +19,7 @@ groups:
           action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
 
       - alert: LictorNoFailureTolerance
-        expr: max(lictor_autopilot_failure_tolerance) == 0
+        expr: min by (job, datacenter) (lictor_autopilot_failure_tolerance) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -26,7 +27,7 @@ groups:
           action: "lictor operator autopilot health shows the server that is missing"
 
       - alert: LictorLeaderChanges
-        expr: sum(increase(lictor_raft_role_changes_total{role="leader"}[15m])) > 3
+        expr: sum by (job, datacenter) (increase(lictor_raft_role_changes_total{role="leader"}[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} Raft leader changes in 15 minutes"

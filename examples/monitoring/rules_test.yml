@@ -4,6 +4,35 @@ rule_files:
 evaluation_interval: 15s
 
 tests:
+  - name: one datacenter is healthy, one has no leader, and one tolerates no failure
+    interval: 1m
+    input_series:
+      - series: lictor_raft_leader{instance="s1", datacenter="dc1"}
+        values: "1x10"
+      - series: lictor_raft_leader{instance="s2", datacenter="dc1"}
+        values: "0x10"
+      - series: lictor_raft_leader{instance="s3", datacenter="dc2"}
+        values: "0x10"
+      - series: lictor_autopilot_failure_tolerance{instance="s1", datacenter="dc1"}
+        values: "1x10"
+      - series: lictor_autopilot_failure_tolerance{instance="s4", datacenter="dc3"}
+        values: "0x10"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: LictorNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, datacenter: dc2}
+            exp_annotations:
+              summary: "No Raft leader: writes and consistent reads fail"
+              action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
+      - eval_time: 6m
+        alertname: LictorNoFailureTolerance
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: dc3}
+            exp_annotations:
+              summary: "The loss of one more server stops all writes"
+              action: "lictor operator autopilot health shows the server that is missing"
+
   - name: one server enforces a rate limit, and another only reports it
     interval: 1m
     input_series:
