@@ -42,6 +42,12 @@ REFETCH_BURST = 5
 """Rate limit for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`. Anyone can trigger a
 refetch by sending a token that no known key has signed."""
 _REDIRECTS = (301, 302, 303, 307, 308)
+_KUBERNETES_DOCUMENTS = ("/.well-known/openid-configuration", "/openid/v1/jwks")
+_KUBERNETES_ADVICE = (
+    ": it is fetched without credentials. For Kubernetes' API server, allow anonymous requests, and run `kubectl "
+    "create clusterrolebinding issuer-discovery --clusterrole=system:service-account-issuer-discovery "
+    "--group=system:unauthenticated`"
+)
 _HEADERS = {"Accept": "application/json, */*;q=0.9"}
 """A key set has a type of its own (RFC 7517), and Kubernetes' API server offers no other."""
 
@@ -50,7 +56,11 @@ class BadStatus(Refused):
     """A response with a status that indicates failure."""
 
     def __init__(self, display_url: str, status: int, body: bytes = b"", location: str = "") -> None:
-        advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
+        advice = ""
+        if status in _REDIRECTS:
+            advice = ": redirects are not followed, so use the final URL"
+        elif status in (401, 403) and display_url.endswith(_KUBERNETES_DOCUMENTS):
+            advice = _KUBERNETES_ADVICE
         super().__init__(f"{display_url} responded with status {status}{advice}", http_status=502)
         self.status = status
         self.body = body

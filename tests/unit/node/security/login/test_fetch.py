@@ -9,7 +9,7 @@ from aiohttp import web
 from yarl import URL
 
 from node.errors import Refused
-from node.security.login.fetch import checked_url, fetch_json, tls_context_for
+from node.security.login.fetch import BadStatus, checked_url, fetch_json, tls_context_for
 from tests.support.trust.https_server import TLS, answering
 
 
@@ -65,3 +65,9 @@ async def test_a_byte_order_mark_is_ignored() -> None:
 
     async with answering(handler) as url:
         assert await fetch_json(url, TLS) == {"keys": []}
+
+
+@pytest.mark.parametrize("path", [".well-known/openid-configuration", "openid/v1/jwks"])
+def test_a_forbidden_document_of_kubernetes_names_the_role_binding(path: str) -> None:
+    assert "system:service-account-issuer-discovery" in str(BadStatus(f"https://k8s.example/{path}", 403))
+    assert "kubectl" not in str(BadStatus(f"https://k8s.example/{path}", 404))
