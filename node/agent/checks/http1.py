@@ -12,11 +12,11 @@ import contextlib
 import re
 import ssl
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urljoin
 
-from node.agent.checks.connections import open_connection
+from node.agent.checks.connections import SYSTEM_TLS, CheckTls, open_connection
 from node.agent.checks.resolving import Resolve, all_addresses
 from node.agent.checks.tail import Tail
 from node.config.definitions.check_targets import Target, parse_url
@@ -29,6 +29,8 @@ BODY_WAIT_S = 1.0
 READ_BYTES = 65536
 REDIRECTS_MAX = 10
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_METHODS_WITH_BODY = ("POST", "PUT", "PATCH")
+"""They get a Content-Length even without a body, as in Go. Some servers otherwise respond with 411."""
 _SAME_HOST_HEADERS = frozenset({"host", "authorization", "cookie"})
 """Headers that are not sent to another host after a redirect."""
 
@@ -48,7 +50,8 @@ async def request(
     headers: Mapping[str, Sequence[str]],
     body: bytes,
     *,
-    context: Callable[[], ssl.SSLContext],
+    context: Callable[[CheckTls], ssl.SSLContext],
+    tls: CheckTls = SYSTEM_TLS,
     server_name: str = "",
     redirects: bool = True,
     body_max: int = 4096,
@@ -56,23 +59,48 @@ async def request(
 ) -> Response:
     """Send a request, follow redirects, and return the final response.
 
-    ``context`` creates the TLS context for each https URL, including redirects, and ``resolve`` resolves its host.
-    Raises OSError, ValueError.
+    ``context`` makes a TLS context of ``tls`` for each https URL, and ``resolve`` resolves its host. After a redirect
+    to another host, no certificate is presented. Raises OSError, ValueError.
     """
     target = parse_url(url)
     request_headers = {name.lower(): (name, tuple(values)) for name, values in headers.items()}
+    referer: dict[str, tuple[str, tuple[str, ...]]] = {}
+
+    async def exchange(offered: CheckTls) -> Response:
+        head = _encode_head(method, target, referer | request_headers, body)
+        secure = context(offered) if target.tls else None
+        async with open_connection(resolve, target.host, target.port, secure, server_name, LINE_BYTES_MAX) as streams:
+            reader, writer = streams
+            writer.write(head + body)
+            await writer.drain()
+            return await _read_response(reader, method, body_max)
+
     for _ in range(REDIRECTS_MAX + 1):
-        response = await _exchange(method, target, request_headers, body, context, server_name, body_max, resolve)
+        response = await (_exchange_over_tls(exchange, tls) if target.tls else exchange(tls))
         if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
             return response
         previous = target
         target = _redirected(target, response.location)
+        referer = _referer(previous, target)
         if target.host != previous.host:
             request_headers = {key: value for key, value in request_headers.items() if key not in _SAME_HOST_HEADERS}
+            tls = tls.anonymous
         if response.status < 304 and method != "HEAD":
             method = "GET"
             body = b""
     raise ConnectionError(f"stopped after {REDIRECTS_MAX} redirects")
+
+
+def _referer(previous: Target, target: Target) -> dict[str, tuple[str, tuple[str, ...]]]:
+    """A URL may contain a secret, so it is sent neither to another host nor from HTTPS to HTTP."""
+    if target.host != previous.host or (previous.tls and not target.tls):
+        return {}
+    url = f"{'https' if previous.tls else 'http'}://{_authority(previous)}{previous.path}"
+    return {"referer": ("Referer", (url,))}
+
+
+def _authority(target: Target) -> str:
+    return host_port(target.host, target.port).removesuffix(":443" if target.tls else ":80")
 
 
 def _redirected(target: Target, location: str) -> Target:
@@ -82,37 +110,26 @@ def _redirected(target: Target, location: str) -> Target:
     return parse_url(urljoin(base, location))
 
 
-async def _exchange(
-    method: str,
-    target: Target,
-    headers: Mapping[str, tuple[str, tuple[str, ...]]],
-    body: bytes,
-    context: Callable[[], ssl.SSLContext],
-    server_name: str,
-    body_max: int,
-    resolve: Resolve,
-) -> Response:
-    head = _encode_head(method, target, headers, body)
-    tls = context() if target.tls else None
-    async with open_connection(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (
-        reader,
-        writer,
-    ):
-        writer.write(head + body)
-        await writer.drain()
-        return await _read_response(reader, method, body_max)
+async def _exchange_over_tls(exchange: Callable[[CheckTls], Awaitable[Response]], tls: CheckTls) -> Response:
+    """Like `CheckTls.attempt`, but also for nginx, which rejects a certificate with a 400 after the handshake."""
+    response = await tls.attempt(exchange)
+    if response.status == 400 and tls.key_pair is not None:
+        with contextlib.suppress(OSError):
+            anonymous_response = await exchange(tls.anonymous)
+            if anonymous_response.status < 400:
+                return anonymous_response
+    return response
 
 
 def _encode_head(
     method: str, target: Target, headers: Mapping[str, tuple[str, tuple[str, ...]]], body: bytes
 ) -> bytes:
-    default = 443 if target.tls else 80
-    host = host_port(target.host, target.port).removesuffix(f":{default}")
-    all_headers = {"host": ("Host", (host,)), **headers, "connection": ("Connection", ("close",))}
-    if body:
+    all_headers = {"host": ("Host", (_authority(target),)), **headers, "connection": ("Connection", ("close",))}
+    if body or method in _METHODS_WITH_BODY:
         all_headers["content-length"] = ("Content-Length", (str(len(body)),))
     if target.user:
-        credentials = base64.b64encode(unquote(target.user).encode()).decode()
+        user, _, password = target.user.partition(":")
+        credentials = base64.b64encode(unquote(f"{user}:{password}").encode()).decode()
         all_headers.setdefault("authorization", ("Authorization", (f"Basic {credentials}",)))
     lines = [f"{method} {target.path} HTTP/1.1"]
     for name, values in all_headers.values():

@@ -7,6 +7,7 @@ Source: gRPC "Health Checking Protocol" and "gRPC over HTTP2"; RFC 9113, section
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from urllib.parse import unquote
 
@@ -15,9 +16,9 @@ import h2.connection
 import h2.events
 import h2.exceptions
 
-from node.agent.checks.connections import open_connection, tls_context
-from node.agent.checks.resolving import Resolve, all_addresses
-from node.agent.checks.runner import CheckResult, Probe
+from node.agent.checks.connections import CheckTls, open_connection
+from node.agent.checks.resolving import Resolve
+from node.agent.checks.runner import DEFAULT_TIMEOUT_S, USER_AGENT, CheckResult, Probe
 from node.config.definitions.check_targets import split_host_port
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING
@@ -26,9 +27,11 @@ from raftstate.model.values.address import host_port
 SERVING = 1
 _STATUS_NAMES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 _RESPONSE_BYTES_MAX = 65536
+_TIMEOUT_MS_MAX = 99_999_999
+"""``grpc-timeout`` has at most eight digits."""
 
 
-def http2_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
+def http2_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) -> Probe:
     """Return the probe of a ``grpc`` (``host:port[/service]``) or ``h2ping`` (``host:port``) check."""
     if definition.grpc:
         target, _, service = definition.grpc.partition("/")
@@ -38,16 +41,16 @@ def http2_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -
         service = ""
         use_tls = definition.h2ping_use_tls
 
-    async def probe() -> CheckResult:
+    async def exchange(offered: CheckTls) -> CheckResult:
         host, port = split_host_port(target)
-        tls = tls_context(definition, "h2") if use_tls else None
-        async with open_connection(resolve, host, port, tls, definition.tls_server_name) as connection:
+        context = offered.context(definition, "h2") if use_tls else None
+        async with open_connection(resolve, host, port, context, definition.tls_server_name) as connection:
             session = _Session(*connection)
             if definition.grpc:
-                return await session.grpc_health(host_port(host, port), service, use_tls, definition.grpc)
+                return await session.grpc_health(host_port(host, port), service, use_tls, definition)
             return await session.ping(definition.h2ping)
 
-    return probe
+    return lambda: tls.attempt(exchange) if use_tls else exchange(tls)
 
 
 class _Session:
@@ -67,7 +70,11 @@ class _Session:
                 if isinstance(event, h2.events.PingAckReceived) and event.ping_data == payload:
                     return CheckResult(PASSING, f"HTTP2 ping {target}: Success")
 
-    async def grpc_health(self, authority: str, service: str, use_tls: bool, target: str) -> CheckResult:
+    async def grpc_health(
+        self, authority: str, service: str, use_tls: bool, definition: CheckDefinition
+    ) -> CheckResult:
+        target = definition.grpc
+        timeout_ms = min(math.ceil(1000 * (definition.timeout or DEFAULT_TIMEOUT_S)), _TIMEOUT_MS_MAX)
         stream = self._h2.get_next_available_stream_id()
         headers = [
             (":method", "POST"),
@@ -76,6 +83,8 @@ class _Session:
             (":authority", authority),
             ("content-type", "application/grpc"),
             ("te", "trailers"),
+            ("user-agent", USER_AGENT),
+            ("grpc-timeout", f"{timeout_ms}m"),
         ]
         self._h2.send_headers(stream, headers)
         self._h2.send_data(stream, pack_request(service), end_stream=True)

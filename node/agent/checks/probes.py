@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 from http import HTTPMethod
 
-from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
+from node.agent.checks.connections import SOCKET_FACTORY, SYSTEM_TLS, CheckTls, open_connection
 from node.agent.checks.docker import has_failed_to_run
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, all_addresses, connect_first
-from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
+from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, USER_AGENT, CheckResult, Probe
 from node.agent.checks.tail import Tail
 from node.config.definitions.check_targets import split_host_port
 from node.config.definitions.services_and_checks import CheckDefinition
@@ -25,10 +25,9 @@ from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.values.durations import format_duration
 
 _WARNING_STATUS = 429
-USER_AGENT = "Lictor Health Check"
 
 
-def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
+def http_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) -> Probe:
     """Send an HTTP request: 2xx passes, 429 warns."""
     headers: dict[str, list[str]] = dict(definition.header)
     header_names = {name.lower() for name, values in headers.items() if any(values)}
@@ -44,7 +43,8 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) ->
             definition.http,
             headers,
             definition.body.encode(),
-            context=lambda: tls_context(definition),
+            context=lambda offered: offered.context(definition),
+            tls=tls,
             server_name=definition.tls_server_name,
             redirects=not definition.disable_redirects,
             body_max=min(definition.output_max_size, OUTPUT_BYTES_MAX),
@@ -57,15 +57,19 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) ->
     return probe
 
 
-def tcp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
+def tcp_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) -> Probe:
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
 
-    async def probe() -> CheckResult:
+    async def handshake(offered: CheckTls) -> None:
         host, port = split_host_port(definition.tcp)
+        async with open_connection(resolve, host, port, offered.context(definition), definition.tls_server_name):
+            pass
+
+    async def probe() -> CheckResult:
         if definition.tcp_use_tls:
-            async with open_connection(resolve, host, port, tls_context(definition), definition.tls_server_name):
-                pass
+            await tls.attempt(handshake)
         else:
+            host, port = split_host_port(definition.tcp)
             await connect_first(resolve, host, lambda item: probe_port(item, port, SOCKET_FACTORY.get()))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
@@ -114,16 +118,18 @@ def script_probe(definition: CheckDefinition) -> Probe:
     return probe
 
 
-def probe_for(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe | None:
+def probe_for(
+    definition: CheckDefinition, resolve: Resolve = all_addresses, tls: CheckTls = SYSTEM_TLS
+) -> Probe | None:
     """Return the probe of a periodic check, or None for other types (TTL, alias, sidecar).
 
     ``resolve`` resolves the target's host. Raises ValueError if the target is malformed.
     """
     match definition.type():
         case "http":
-            return http_probe(definition, resolve)
+            return http_probe(definition, resolve, tls)
         case "tcp":
-            return tcp_probe(definition, resolve)
+            return tcp_probe(definition, resolve, tls)
         case "udp":
             return udp_probe(definition, resolve)
         case "script":
@@ -131,7 +137,7 @@ def probe_for(definition: CheckDefinition, resolve: Resolve = all_addresses) -> 
         case "grpc" | "h2ping":
             from node.agent.checks.http2 import http2_probe  # imported lazily to save memory
 
-            return http2_probe(definition, resolve)
+            return http2_probe(definition, resolve, tls)
     return None
 
 

@@ -22,6 +22,7 @@ RESULT_BYTES_MAX = 2 * OUTPUT_BYTES_MAX
 """Limit on the whole result, including details such as the URL."""
 DEFAULT_TIMEOUT_S = 10.0
 SCRIPT_TIMEOUT_S = 30.0
+USER_AGENT = "Lictor Health Check"
 JITTER = 0.1
 FIRST_RUN_MAX_S = 1.0
 """The first run starts within this time after the registration, so that a new instance soon has a result."""

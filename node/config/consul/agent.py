@@ -25,6 +25,15 @@ class RpcTls(msgspec.Struct, frozen=True):
     verify_server_hostname: bool
 
 
+class CheckTlsFiles(msgspec.Struct, frozen=True):
+    """The files that ``enable_agent_tls_for_checks`` gives to the agent's own checks. Each may be empty."""
+
+    ca: str
+    """A file or a directory."""
+    cert_file: str
+    key_file: str
+
+
 @dataclass(frozen=True)
 class Joining:
     """How an agent discovers the other agents."""
@@ -70,6 +79,7 @@ class Definitions:
     checks: tuple[ConfiguredCheck, ...] = ()
     local_scripts: bool = False
     """Whether configured checks may run commands, even if checks registered through the API may not."""
+    check_tls: CheckTlsFiles | None = None
     entries: tuple[Mapping[str, Any], ...] = ()
     """The initial configuration entries of a new cluster."""
     autopilot: Mapping[str, Any] = field(default_factory=dict)

@@ -54,7 +54,7 @@ _READ = """
     acl.tokens.config_file_service_registration:str acl.tokens.dns:str
     acl.token_ttl:duration
     service:tables services:tables check:tables checks:tables config_entries.bootstrap:tables
-    enable_local_script_checks:bool log_level:str pid_file:str
+    enable_local_script_checks:bool enable_agent_tls_for_checks:bool log_level:str pid_file:str
     autopilot.cleanup_dead_servers:bool autopilot.max_trailing_logs:int autopilot.min_quorum:int
     autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     auto_reload_config:bool watches:tables
@@ -175,9 +175,6 @@ RULES: dict[Handling, dict[str, str]] = {
         "configuration entries always apply to sidecars": "enable_central_service_config:bool=true",
         "check output is stored in the catalog. Set output_max_size on each check": """
             check_output_max_size:int=4096 discard_check_output:bool
-        """,
-        "checks use the system's CAs and no client certificate. Set tls_skip_verify on those that fail": """
-            enable_agent_tls_for_checks:bool
         """,
         "an agent does not run remote commands. Use ssh": "disable_remote_exec:bool=true",
         "a sidecar_service without a port gets one from 21000 to 21255. Set its port": """

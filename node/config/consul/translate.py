@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from node.config.consul.addresses import BadAddress, default_advertise_address, resolve
-from node.config.consul.agent import ConsulAgent
+from node.config.consul.agent import CheckTlsFiles, ConsulAgent
 from node.config.consul.audit_log import read_audit_log
 from node.config.consul.certificate_authority import read_vault
 from node.config.consul.definitions import read_checks, read_services, replacement_warnings
@@ -143,6 +143,7 @@ class _Translation:
             services=services,
             checks=checks,
             local_scripts=parsed.boolean("enable_local_script_checks"),
+            check_tls=self._check_tls(),
             entries=self._bootstrap_entries(),
             autopilot=self._autopilot(),
             vault=read_vault(parsed),
@@ -425,6 +426,21 @@ class _Translation:
             self._set("node.https_cert_file", "tls.https.cert_file", f"tls/{self._node()}-https.pem")
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
         return issued_by_node_ca
+
+    def _check_tls(self) -> CheckTlsFiles | None:
+        """As in Consul, checks use the files of the RPC port."""
+        if not self._parsed.boolean("enable_agent_tls_for_checks"):
+            return None
+        ca_file, ca_path, cert_file, key_file = (
+            self._path(self._parsed.tls_key(name, "internal_rpc"))
+            for name in ("ca_file", "ca_path", "cert_file", "key_file")
+        )
+        if not (cert_file and key_file):
+            self._warnings.append(
+                "enable_agent_tls_for_checks: to present a certificate, set tls.defaults.cert_file and key_file"
+            )
+            cert_file = ""
+        return CheckTlsFiles(ca_file or ca_path, cert_file, key_file)
 
     def _https_address(self) -> str:
         """Return the one address for HTTPS: of several, the one that most clients can reach."""

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 
-from node.agent.checks.connections import tls_context
+from node.agent.checks.connections import CheckTls
 from node.agent.checks.http1 import request
 from node.agent.checks.probes import probe_for
 from node.agent.checks.runner import run_probe
@@ -46,7 +46,7 @@ async def probe_app(probe: AppProbe, pod_ip: str, app_address: str) -> str:
     for name, value in probe.headers:
         headers.setdefault(name.title(), []).append(value)
     url = f"{probe.kind}://{host_port(pod_ip, probe.port)}/{probe.target.removeprefix('/')}"
-    context = partial(tls_context, CheckDefinition(tls_skip_verify=True))
+    context = partial(CheckTls.context, definition=CheckDefinition(tls_skip_verify=True))
     try:
         async with asyncio.timeout(probe.timeout_s):
             defaults = {"User-Agent": ["kube-probe/lictor"], "Accept": ["*/*"]}

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from node.agent.checks.connections import tls_context
+from node.agent.checks.connections import SYSTEM_TLS
 from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import external_addresses
 from node.agent.checks.runner import CheckResult, run_probe
@@ -177,8 +177,8 @@ async def test_a_redirect_to_another_server_drops_the_urls_credentials(scheme: s
 
 def test_ca_certificates_are_loaded_once() -> None:
     one, other = CheckDefinition(http="https://a/"), CheckDefinition(http="https://b/")
-    assert tls_context(one) is tls_context(other)
-    assert tls_context(one) is not tls_context(one, "h2")
+    assert SYSTEM_TLS.context(one) is SYSTEM_TLS.context(other)
+    assert SYSTEM_TLS.context(one) is not SYSTEM_TLS.context(one, "h2")
 
 
 async def test_a_server_that_holds_its_tls_connection_open_passes(tmp_path: Path) -> None:
