@@ -6,7 +6,7 @@ from typing import Any, Unpack
 
 from cli.api.connection import AGENT, CONNECTION_FLAGS, basic_auth, resolve_token, setting, tls_settings, wants_https
 from cli.api.host_defaults import is_host_agent, trusted_address
-from cli.api.local_nodes import resolve_address
+from cli.api.local_nodes import advice_if_dead, resolve_address
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import note
@@ -59,9 +59,10 @@ class Api(ApiClient):
         query = {mode: "" for mode in ("stale", "consistent") if args.boolean(mode)}
         if len(query) > 1:
             raise UsageError("-stale and -consistent are mutually exclusive; use only one")
-        address = resolve_address(setting(args, "http-addr"))
-        advice = UNREACHABLE_ADVICE
-        if is_host_agent(setting(args, "http-addr")):
+        given = setting(args, "http-addr")
+        address = resolve_address(given)
+        advice = advice_if_dead(given, address) or UNREACHABLE_ADVICE
+        if is_host_agent(given):
             address = trusted_address()
             advice = "Start it with systemctl start lictor-agent, or repeat this host's lictor setup command"
         if wants_https() and not address.startswith("unix:"):

@@ -151,10 +151,14 @@ def _note_not_started(supervisor: Supervisor, name: str, label: str) -> None:
 
 @commands.add("cluster restart", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="api")
 def restart(args: Args) -> None:
-    """Stop and start nodes, services or gateways, one at a time."""
+    """Stop and start nodes, services or gateways, one at a time.
+
+    After kill -host or stop -host, restarting the node also starts what ran on it.
+    """
     for (supervisor, _), label in targets_of(args):
-        faults.stop_processes(args.with_positional(label))
-        _start(args.with_positional(label))
+        target = args.with_positional(label)
+        faults.stop_processes(target)
+        _start(with_host_processes(target, DEAD))
         settle(supervisor)
     _note_edits(args)
 

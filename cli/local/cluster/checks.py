@@ -71,6 +71,28 @@ def name_of(check: dict[str, Any]) -> str:
     return _parsed(check).name
 
 
+def retry_period_s(check: dict[str, Any]) -> float:
+    """Return how often to have a check run while its instance starts; 0 to leave it to its own interval.
+
+    The period lets each run finish. A script keeps its interval, because running it may have effects.
+    """
+    from node.agent.checks.runner import FIRST_RUN_MAX_S
+
+    definition = _parsed(check)
+    period_s = FIRST_RUN_MAX_S + definition.timeout
+    return period_s if definition.type() in _REPEATABLE and period_s < definition.interval else 0.0
+
+
+def registration_of(check: dict[str, Any], check_id: str, instance: str) -> dict[str, Any]:
+    """Return the request that registers an instance's check again, which makes its agent run it at once."""
+    return check | {"ServiceID": instance} | ({} if _parsed(check).check_id else {"CheckID": check_id})
+
+
+def interval_s(check: dict[str, Any]) -> float:
+    """Return the interval of a check from `check_of`; 0 if it has none."""
+    return _parsed(check).interval
+
+
 def current_status(check: dict[str, Any]) -> str:
     """Run a check once, and return its status; empty for a type that only its agent can run."""
     import asyncio

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
@@ -26,6 +26,8 @@ SERVICE = "service"
 GATEWAY = "gateway"
 PROXY = "proxy"
 PORT_PLACEHOLDER = "{port}"
+REPLICA_PLACEHOLDER = "{replica}"
+"""It is replaced only in ``meta``, because programs such as ClickHouse use this text themselves."""
 _UPSTREAM_PLACEHOLDER = re.compile(r"\{upstream\.[^{}]*\}")
 
 
@@ -113,6 +115,23 @@ def workloads_of(config: ClusterConfig, placement: Placement | None = None) -> l
     return proxies + workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
 
 
+def teardown_signals(workloads: Sequence[Workload]) -> dict[str, str]:
+    """Return the signal that ends each workload when the whole cluster stops.
+
+    After SIGTERM, a proxy keeps its upstreams open for its app's last calls. One without an app of ours has nothing
+    to wait for, so it gets SIGINT.
+    """
+    with_apps = {name for item in workloads if item.command for name in (item.name, item.proxy)}
+    return {item.name: item.stop_signal if item.name in with_apps else "SIGINT" for item in workloads}
+
+
+def literal_placeholders(service: ServiceConfig) -> list[str]:
+    """Return the keys in which ``{replica}`` reaches the app unchanged, although it looks like a placeholder."""
+    texts = {"command": " ".join(service.command), "ready": " ".join(service.ready), "check": str(service.check)}
+    texts |= {f"env.{key}": value for key, value in service.env.items()}
+    return [key for key, text in texts.items() if REPLICA_PLACEHOLDER in text]
+
+
 def _instances(service: ServiceConfig, agents: list[str], placement: Placement) -> Iterator[Workload]:
     upstreams = ",".join(service.upstreams)
     try:
@@ -125,7 +144,7 @@ def _instances(service: ServiceConfig, agents: list[str], placement: Placement) 
     flags = ("-upstreams", upstreams) if upstreams and not is_automatic else ()
     nodes = cycle([service.node] if service.node else agents)
     for replica, ((name, port, ports), node) in enumerate(zip(service.instances(), nodes, strict=False), 1):
-        meta = {key: value.replace("{replica}", str(replica)) for key, value in service.meta.items()}
+        meta = {key: value.replace(REPLICA_PLACEHOLDER, str(replica)) for key, value in service.meta.items()}
         variables = {f"PORT_{key.upper().replace('-', '_')}": str(number) for key, number in ports.items()}
         yield Workload(
             name,

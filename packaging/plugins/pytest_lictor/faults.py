@@ -71,13 +71,15 @@ class Faults:
         elif self._repairs:
             self._evidence = (failure, self.snapshot(failure))
 
-    def cluster(self, *arguments: str) -> None:
-        """Run ``lictor cluster``, and add its warnings to the timeline."""
+    def cluster(self, *arguments: str) -> list[str]:
+        """Run ``lictor cluster``. Add its notes and warnings to the timeline, and return them."""
         __tracebackhide__ = True
-        for line in self.program.run("cluster", *arguments).stderr.splitlines():
+        lines = self.program.run("cluster", *arguments).stderr.splitlines()
+        for line in lines:
             self.timeline.add(f"  {line}")
+        return lines
 
-    def inject(self, description: str, apply: Callable[[], None], repair: Callable[[], None]) -> Fault:
+    def inject(self, description: str, apply: Callable[[], object], repair: Callable[[], None]) -> Fault:
         """Apply a fault, and remember how to repair it."""
         __tracebackhide__ = True
         self._evidence = None

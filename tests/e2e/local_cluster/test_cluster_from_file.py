@@ -117,6 +117,23 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
 
 
+def test_a_check_with_a_long_interval_does_not_delay_a_start_unless_it_is_a_script(project):
+    (project.directory / "app.sh").write_text(f"sleep 2; exec {sys.executable} {ROOT / 'examples/echo_server.py'}")
+    service = '[services.{}]\ncommand = "sh app.sh"\nport = 1\ncheck = {{ {}, interval = "1h" }}\n'
+    file = project.directory / "mesh.toml"
+    nodes = Plan(1, 0).section("server-1") + "enable_script_checks = true\n"
+    file.write_text(nodes + service.format("api", 'http = "/"'))
+    up = ("cluster", "up", "-config", "mesh.toml")
+    project.run(*up, "-port-offset", "auto")
+    project.run("cluster", "down")
+    project.run("cluster", "up")
+
+    script = f'args = ["sh", "-c", "echo run >>{project.directory}/runs; exit 2"]'
+    file.write_text(file.read_text() + service.format("job", script) + 'ready_timeout = "15s"')
+    assert "so shorten the interval" in project.run(*up, code=1).stderr
+    assert (project.directory / "runs").read_text() == "run\n"
+
+
 def app_of(instance):
     children = psutil.Process(instance["pid"]).children()
     (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())

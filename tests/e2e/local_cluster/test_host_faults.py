@@ -99,6 +99,24 @@ def test_a_host_fails_and_returns(mesh, verb, state):
     await_reachable(mesh, ALL)
 
 
+def test_a_restart_starts_a_failed_host_and_otherwise_only_the_agent(mesh):
+    mesh.run("cluster kill -host client-2")
+    mesh.run("cluster restart client-2")
+    assert states(mesh) == {}
+    await_reachable(mesh, ALL)
+    with mesh.services["two"].kill():
+        mesh.run("cluster restart client-2")
+        assert states(mesh) == {"two-1": "dead"}
+
+
+def test_a_dead_node_is_named(mesh):
+    node = mesh.nodes["client-2"]
+    with node.kill():
+        for done in (mesh.run("members -http-addr client-2", check=False), node.run("members", check=False)):
+            assert done.returncode == 3
+            assert "client-2 is dead. Start it: lictor cluster start client-2" in done.stderr
+
+
 @pytest.mark.parametrize("program", ["lictor", pytest.param("envoy", marks=pytest.mark.external)])
 def test_a_proxy_of_the_user_is_named(mesh, program, request):
     node = mesh.nodes["client-2"]

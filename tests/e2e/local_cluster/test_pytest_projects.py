@@ -273,6 +273,25 @@ def test_env_has_an_upstreams_address_and_instances_have_meta(tmp_path):
 
 
 @pytest.mark.slow
+def test_mistakes_with_intentions_get_advice(tmp_path):
+    done = run_pytest(
+        tmp_path,
+        SMALL
+        + """
+    from pytest_lictor import MeshError
+    mesh.run("services register -name gone -id gone-7")
+    mesh.run("services deregister -id gone-7")
+    mesh.allow("later", api, "gone", "gone-7", "*")
+    mesh.service("later")
+    with pytest.raises(MeshError, match="call mesh.allow"), mesh.deny("later", "apo"):
+        pass
+""",
+    )
+    assert "1 passed, 1 error" in done.stdout, done.stdout  # the project turns warnings into errors
+    assert "allow() or deny() named 'apo', which never existed" in done.stdout
+
+
+@pytest.mark.slow
 def test_no_process_outlives_a_killed_pytest(tmp_path):
     steps = """
     api.pause()

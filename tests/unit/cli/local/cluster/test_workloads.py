@@ -12,7 +12,7 @@ from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.user_config import adopt
-from cli.local.cluster.workloads import workloads_of
+from cli.local.cluster.workloads import teardown_signals, workloads_of
 from node.config.file import load_config, parse_config
 from node.errors import ConfigErrors
 from node.security.tls.certificates import create_first_pki
@@ -113,3 +113,45 @@ def test_a_placeholder_must_name_an_upstream():
     config = parse('[services.api]\ncommand = "serve"\nupstreams = ["db"]\nenv.URL = "{upstream.bd}"')
     with pytest.raises(UserFacingError, match=r"env\.URL: \{upstream\.bd\} names no upstream: .*\{upstream\.db\}"):
         workloads_of(config)
+
+
+def test_a_teardown_interrupts_only_the_proxies_without_an_app():
+    config = parse("""
+[services.db]
+command = "postgres"
+stop_signal = "SIGQUIT"
+[services.api]
+command = "serve"
+shared_proxy = true
+node = "client-1"
+[services.user]
+shared_proxy = true
+node = "client-2"
+[services.web]
+upstreams = ["api"]
+""")
+    assert teardown_signals(workloads_of(config)) == {
+        "db-1": "SIGQUIT",
+        "api-1": "SIGTERM",
+        "proxy@client-1": "SIGTERM",
+        "user-1": "SIGINT",
+        "proxy@client-2": "SIGINT",
+        "web-1": "SIGINT",
+    }
+
+
+def test_a_replica_placeholder_outside_meta_stays_with_a_warning(tmp_path, capsys):
+    file = tmp_path / "cluster.toml"
+    file.write_text(f"""{NODES}
+[services.db]
+command = "serve {{replica}}"
+meta = {{ number = "{{replica}}" }}
+env = {{ DATA = "store-{{replica}}", OWN = "{{meta.number}}" }}
+[services.api]
+meta = {{ number = "{{replica}}" }}
+""")
+    adopt(Layout(tmp_path / "data"), file)
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "services.db: {replica} is not replaced in command, env.DATA" in warning
+    assert "{meta.number}" in warning
+    assert workloads_of(load_config(file))[0].env == {"DATA": "store-{replica}", "OWN": "1"}
