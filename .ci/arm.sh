@@ -1,4 +1,4 @@
-# A part of .ci/full, for an x86-64 host. It cross-compiles the proxy for 64-bit Arm, and runs the journal's tests and
+# A part of the search, for an x86-64 host. It cross-compiles the proxy for 64-bit Arm, and runs the journal's tests and
 # the demo under qemu-user.
 set -euo pipefail
 source .ci/install.sh

@@ -1,4 +1,4 @@
-# A part of .ci/full. All other tests run on Debian's Python, the oldest that is supported. The newest that conda-forge
+# A part of the search. All other tests run on Debian's Python, the oldest that is supported. The newest that conda-forge
 # has runs the README's commands, and the other tests that depend most on asyncio and TLS.
 set -euo pipefail
 source .ci/install.sh

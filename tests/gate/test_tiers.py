@@ -1,8 +1,9 @@
-"""No test is left out of the full run, and the first two tiers stay within their budgets."""
+"""No test is left out of the gate, and the first two tiers stay within their budgets."""
 
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 
@@ -10,7 +11,7 @@ import pytest
 
 from cli.compiled import ROOT
 from tests.tiers import costs
-from tests.tiers.parts import PARTS, part_of
+from tests.tiers.parts import GATE, part_of
 from tests.tiers.rules import BUDGETS_S, FULL_MARKERS, MARKED_LAYERS, Tier, layer_of, must_be_listed, tier_of
 from tests.tiers.selection import may_have_quick_tests
 
@@ -37,20 +38,24 @@ def in_tier(inventory: Inventory, tier: Tier) -> list[str]:
     ]
 
 
-def test_every_test_belongs_to_a_part_of_the_full_run(inventory: Inventory) -> None:
+def test_every_file_belongs_to_a_part_of_the_gate_and_every_part_has_files() -> None:
+    files = [path.relative_to(ROOT).as_posix() for path in ROOT.glob("tests/**/test_*.py")]
+    assert [file for file in files if not part_of(file)] == [], "add these to tests/tiers/parts.py"
+    assert {part for part in GATE if part.files} == set(map(part_of, files))
+
+
+def test_the_gate_has_no_new_seeds() -> None:
+    seeded = [part for part in GATE if "--seeds" in part.command]
+    assert seeded
+    assert [part.name for part in seeded if not re.search(r"--start \d", part.command)] == []
+
+
+def test_the_first_two_tiers_find_their_tests(inventory: Inventory) -> None:
     quick = {costs.file_of(test) for test in in_tier(inventory, Tier.QUICK)}
     hidden = [file for file in quick if not may_have_quick_tests(file, (ROOT / file).read_text())]
     assert hidden == [], "the quick tier does not collect these files"
-    by_command = {*in_tier(inventory, Tier.QUICK), *in_tier(inventory, Tier.MERGE)}
-    by_command -= {test for test, markers in inventory.items() if "smoke" in markers}
-    for test in inventory.keys() - by_command:
+    for test in (test for test, markers in inventory.items() if "smoke" in markers):
         assert inventory[test] & FULL_MARKERS.keys(), f"{test} is a smoke test, and so needs a marker such as slow"
-        assert part_of(costs.file_of(test)), f"{test} is in no part: add its file to tests/tiers/parts.py"
-
-
-def test_every_part_has_tests(inventory: Inventory) -> None:
-    marked = {costs.file_of(test) for test, markers in inventory.items() if markers & FULL_MARKERS.keys()}
-    assert {part for part in PARTS if part.files} == set(map(part_of, marked))
 
 
 def test_every_file_with_tests_is_collected(inventory: Inventory) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from cli.compiled import ROOT
 from tests.packages.guides import INSTALLATION, steps
+from tests.support.downloads import require_success
 from tests.support.nodes.processes import need
 from tests.support.nodes.released import RELEASES, V0_5, Release, released
 from tests.support.plugins.isolation import host_network
@@ -108,5 +109,5 @@ BUILDS = {
 def run(*command: str | Path, **variables: str) -> str:
     """Run a program with extra environment variables, and return its output."""
     done = subprocess.run(command, check=False, env=os.environ | variables, capture_output=True, text=True)
-    assert done.returncode == 0, f"{command}\n{done.stdout[-5000:]}\n{done.stderr[-5000:]}"
+    require_success(done.returncode, f"{command}\n{done.stdout[-5000:]}\n{done.stderr[-5000:]}")
     return done.stdout

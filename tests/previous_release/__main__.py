@@ -15,8 +15,10 @@ from node.version import LICTOR_VERSION
 from tests.previous_release.checkout import (
     LIBRARY,
     WrongProgram,
+    changed_files,
     check_out,
     may_start_the_program,
+    reads_the_manual,
     require_current_program,
 )
 from tests.previous_release.exclusions import EXCLUSIONS
@@ -33,11 +35,16 @@ def main(arguments: Sequence[str], tree: Path = TREE) -> int:
     check_out(RELEASE.commit, tree)
     require_current_program(tree)
     names = {name for pattern in options.files for name in _matching(tree, pattern)}
+    if options.only:
+        changed = changed_files(RELEASE.commit, TESTS) | {
+            name for name in names if reads_the_manual(tree / TESTS / name)
+        }
+        names = names & changed if options.only == "changed" else names - changed
     if options.passed_files and options.passed_files.exists():
         names -= set(options.passed_files.read_text().splitlines())
     print(f"Running {len(names)} test files of {RELEASE.reported_version} against {LICTOR_VERSION}", flush=True)
     with ThreadPoolExecutor(options.workers) as pool:
-        outcomes = list(pool.map(partial(_run, tree, options.passed_files), sorted(names)))
+        outcomes = list(pool.map(partial(_run, tree, options), sorted(names)))
     print(f"{outcomes.count(True)} files passed, {outcomes.count(False)} failed. The logs are in {tree / 'logs'}")
     return 0 if all(outcomes) else 1
 
@@ -51,7 +58,7 @@ def _matching(tree: Path, pattern: str) -> list[str]:
     return names
 
 
-def _run(tree: Path, passed_files: Path | None, name: str) -> bool:
+def _run(tree: Path, options: argparse.Namespace, name: str) -> bool:
     """Run one file in its own pytest, so that resuming needs no plugin of the release."""
     command = [sys.executable, "-P", str(Path(__file__).with_name("run_pytest.py")), LIBRARY, "-q", f"{TESTS}/{name}"]
     command += [f"--deselect={TESTS}/{test}" for test in EXCLUSIONS]
@@ -60,11 +67,11 @@ def _run(tree: Path, passed_files: Path | None, name: str) -> bool:
     with log.open("wb") as output:
         code = subprocess.call(command, cwd=tree, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     *lines, summary = log.read_text(errors="replace").strip().splitlines() or [f"exit code {code}"]
-    failures = [f"    {line}" for line in lines if line.startswith(("FAILED tests/", "ERROR tests/"))]
-    print("\n".join([f"{'FAILED' if code else 'ok':6} {name}: {summary}", *failures]), flush=True)
-    if code == 0 and passed_files:
-        with passed_files.open("a") as passed:
-            passed.write(f"{name}\n")
+    details = [f"    {line}" for line in lines] if code else []  # the next run overwrites the file's log
+    print("\n".join([f"{'FAILED' if code else 'ok':6} {name}: {summary}", *details]), flush=True)
+    if listing := options.failures if code else options.passed_files:
+        with listing.open("a") as file:
+            file.write(f"{name}\n")
     return code == 0
 
 
@@ -73,6 +80,12 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("files", nargs="*", default=["test_*.py"], metavar="FILE", help="a name or a pattern")
     parser.add_argument("-n", "--workers", type=int, default=3, help="files to run at once (default: 3)")
     parser.add_argument("--passed-files", type=Path, help="skip the files in this list, and add those that pass")
+    parser.add_argument("--failures", type=Path, help="add the files that fail to this list")
+    parser.add_argument(
+        "--only",
+        choices=("changed", "unchanged"),
+        help="changed: the files that were changed or deleted since, or that read the manual or the examples",
+    )
     return parser.parse_args(arguments)
 
 

@@ -15,6 +15,7 @@ LIBRARY = "released"
 """The directory of the checkout that has the release's own packages."""
 _LINKED = (*PACKAGES, "packaging/plugins")
 _STARTS_A_PROCESS = re.compile(r'sys\.executable|\b(LICTOR|Supervisor|Stage)\b|"cluster", "up"')
+_READS_THE_MANUAL = re.compile(r'"(docs|examples|README\.md)["/]|tests\.support\.manual')
 _IMPORTED_HELPER = re.compile(r"^from (tests\.[\w.]+) import", re.MULTILINE)
 
 
@@ -64,3 +65,14 @@ def may_start_the_program(tree: Path, file: Path) -> bool:
         helpers = {tree / f"{name.replace('.', '/')}.py" for name in _IMPORTED_HELPER.findall(text)}
         paths.extend(helper for helper in helpers if helper.exists() and helper not in paths)
     return False
+
+
+def changed_files(commit: str, directory: str) -> set[str]:
+    """Return the files of a directory that differ from a release's, or are gone, relative to that directory."""
+    command = ["git", "diff", "--name-only", "--no-renames", f"--relative={directory}", commit]
+    return set(subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
+
+
+def reads_the_manual(file: Path) -> bool:
+    """Return whether a test takes commands or programs from the manual or the examples, which may have changed."""
+    return bool(_READS_THE_MANUAL.search(file.read_text()))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.plugins.isolation import host_network
+from tests.support.downloads import download
 from tests.support.system.archives import unpack
 from tests.support.system.hosts import require_hosts
 
@@ -29,11 +29,8 @@ LEFT_OUT = {
 def test_py_consuls_own_tests_pass(tmp_path: Path) -> None:
     require_hosts()
     released = f"py-consul=={version('py-consul')}"
-    download = ("download", "--quiet", "--no-deps", "--no-binary", "py-consul")
-    with host_network():
-        subprocess.run(
-            [sys.executable, "-m", "pip", *download, "--dest", tmp_path, released], check=True, timeout=120
-        )
+    flags = ("download", "--quiet", "--no-deps", "--no-binary", "py-consul")
+    download([sys.executable, "-m", "pip", *flags, "--dest", tmp_path, released], tmp_path)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as opened:
         unpack(opened, tmp_path)

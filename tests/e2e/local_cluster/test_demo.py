@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.downloads import require_success
 from tests.support.nodes.processes import ROOT, need
 from tests.support.plugins.isolation import host_network
 from tests.support.promises import PATIENCE_S, wait_until
@@ -107,7 +108,7 @@ def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_ho
             timeout=1000,
             check=False,
         )
-    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
+    require_success(done.returncode, done.stdout[-4000:] + done.stderr[-4000:])
     assert "All steps passed" in done.stdout
     for measured in ("calls denied after", "next write acknowledged after", "calls succeed after"):
         assert re.search(rf"{measured} +\d", done.stdout), done.stdout

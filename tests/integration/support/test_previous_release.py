@@ -1,11 +1,14 @@
 """The release check runs old tests against the current program, and resumes."""
 
+import re
+
 import pytest
 
 from node.version import LICTOR_VERSION
 from tests.previous_release.__main__ import RELEASE, TESTS, main
-from tests.previous_release.checkout import LIBRARY, WrongProgram, check_out
+from tests.previous_release.checkout import LIBRARY, WrongProgram, changed_files, check_out
 from tests.previous_release.exclusions import EXCLUSIONS
+from tests.support.nodes.released import V0_10
 
 pytestmark = pytest.mark.slow
 
@@ -30,10 +33,10 @@ def tree(tmp_path_factory):
 
 
 def test_old_tests_start_the_current_program_and_only_failed_files_run_again(tree, tmp_path, capsys):
-    (tree / TESTS / "test_planted_probe.py").write_text(PROBE)
-    (tree / TESTS / "test_planted_failure.py").write_text("import sys\ndef test_it(): assert not sys.executable")
-    (tree / TESTS / "test_planted_in_process.py").write_text("def test_it(): pass")
-    arguments = ["test_planted_*", f"--passed-files={tmp_path / 'passed'}"]
+    (tree / TESTS / "test_added_probe.py").write_text(PROBE)
+    (tree / TESTS / "test_added_failure.py").write_text("import sys\ndef test_it(): assert not sys.executable")
+    (tree / TESTS / "test_added_in_process.py").write_text("def test_it(): pass")
+    arguments = ["test_added_*", f"--passed-files={tmp_path / 'passed'}"]
     for summary in ("1 files passed, 1 failed", "0 files passed, 1 failed"):
         assert main(arguments, tree) == 1
         assert summary in capsys.readouterr().out
@@ -49,3 +52,18 @@ def test_every_exclusion_names_a_test(tree):
     for test in EXCLUSIONS:
         file, _, function = test.partition("[")[0].partition("::")
         assert f"def {function}" in (tree / TESTS / file).read_text()
+
+
+def test_the_gate_gets_the_files_that_have_changed_or_read_the_manual(tree, capsys, monkeypatch):
+    passing = "import sys\ndef test_it(): assert sys.executable\n"
+    (tree / TESTS / "test_selected_edited.py").write_text(passing)
+    (tree / TESTS / "test_selected_same.py").write_text(passing)
+    (tree / TESTS / "test_selected_reader.py").write_text(passing + 'PAGE = "docs/tasks/acl.md"')
+    monkeypatch.setattr("tests.previous_release.__main__.changed_files", lambda *_: {"test_selected_edited.py"})
+    for only, expected in (("changed", ["edited", "reader"]), ("unchanged", ["same"])):
+        assert main(["test_selected_*", f"--only={only}"], tree) == 0
+        assert sorted(re.findall(r"ok +test_selected_(\w+)", capsys.readouterr().out)) == expected
+
+
+def test_a_test_file_that_has_changed_since_a_release_is_found():
+    assert "upgrades/test_running_envoys.py" in changed_files(V0_10.commit, TESTS)

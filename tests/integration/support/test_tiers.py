@@ -1,4 +1,4 @@
-"""The plugins of the test tiers and the full run, tried on a small project."""
+"""The plugins of the test tiers and the gate, tried on a small project."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from cli.compiled import ROOT
 from tests.tiers import costs, full
-from tests.tiers.parts import PARTS, Part
+from tests.tiers.parts import GATE, Part
 
 PLUGINS = ("xdist", *(f"tests.tiers.{name}" for name in ("selection", "shares", "meter", "progress")))
 TESTS = """
@@ -38,13 +38,19 @@ def test_busy():
         pass
 """
 LOGGING = """
-import pathlib, pytest
+import os, pathlib, signal, pytest
+from tests.support.downloads import DownloadFailed
 
 @pytest.mark.slow
 def test_it():
     with open("build/log", "a") as log:
         log.write("{name}")
     assert not pathlib.Path("build/{name}-fails").exists()
+    if pathlib.Path("build/{name}-is-offline").exists():
+        raise DownloadFailed
+    if pathlib.Path("build/{name}-interrupts").exists():
+        os.kill(os.getppid(), signal.SIGINT)
+        signal.pause()
 """
 
 
@@ -124,31 +130,57 @@ def commit() -> None:
     subprocess.run(["git", *identity, "commit", "-q", "--allow-empty", "-m", "change"], check=True)
 
 
-def test_the_full_run_resumes(capsys):
-    modules = next(part for part in PARTS if part.name == "modules")
-    parts = [Part("command", command="printf c >>build/log"), modules]
+@pytest.fixture
+def run_gate():
+    """Runs a gate with the command c, and the test files x and y. Returns its exit code, and what has run."""
+    unit = next(part for part in GATE if part.name == "unit")
+    parts = [Part("command", command="printf c >>build/log", is_background=True), unit._replace(workers=1)]
 
-    def run_full(*arguments):
+    def run(*arguments, problems=()):
         write("build/log", "")
-        code = full.main(arguments, parts, Path.cwd())
-        return code, "".join(sorted(Path("build/log").read_text()))
+        for name in problems:
+            write(f"build/{name}", "")
+        try:
+            return full.main(arguments, parts, Path.cwd()), "".join(sorted(Path("build/log").read_text()))
+        finally:
+            for name in problems:
+                Path("build", name).unlink()
 
     for name in "xy":
         write(f"tests/unit/test_{name}.py", LOGGING.format(name=name))
     write(".gitignore", "build\n__pycache__\n.pytest_cache\n")
     subprocess.run(["git", "init", "-q"], check=True)
     commit()
-    write("build/y-fails", "")
-    assert run_full() == (1, "cxy")
-    assert run_full("--status") == (1, "")
-    Path("build/y-fails").unlink()
-    assert run_full() == (0, "y")
-    assert run_full() == (0, "")
-    assert run_full("command") == (0, "c")
-    write("new.py", "")
-    capsys.readouterr()
-    assert run_full("--revision") == (0, "")
+    return run
+
+
+def test_a_test_that_fails_once_keeps_the_gate_red_until_the_source_changes(run_gate, capsys):
+    assert run_gate(problems=["y-fails"]) == (1, "cxy")
+    assert run_gate() == (1, "")
+    assert run_gate("unit") == (1, "y")
+    assert run_gate("--failed") == (1, "")
+    assert run_gate("--status") == (1, "")
+    assert "another run has passed, which does not count" in capsys.readouterr().out
+    write("fix.py", "")
+    assert run_gate("--revision") == (0, "")
     assert "+" in capsys.readouterr().out, "an untracked file is a change"
-    assert run_full("--failed") == (0, "")
-    assert "ran before the last change" in capsys.readouterr().out
-    assert run_full() == (0, "cxy")
+    assert run_gate("--failed") == (0, "xy")
+    output = capsys.readouterr().out
+    assert "ran before the last change" in output
+    assert "tests/unit/test_y.py::test_it" in output.partition("unit has failed at")[2]
+    assert run_gate() == (0, "c")
+    assert run_gate("command") == (0, "c")
+
+
+def test_a_part_resumes_after_a_failed_download_or_an_interruption(run_gate):
+    assert run_gate(problems=["y-is-offline"]) == (1, "cxy")
+    with pytest.raises(KeyboardInterrupt):
+        run_gate(problems=["y-interrupts"])
+    assert run_gate() == (0, "y")
+    assert run_gate() == (0, "")
+
+
+def test_a_failure_before_an_interruption_stays(run_gate):
+    with pytest.raises(KeyboardInterrupt):
+        run_gate("unit", problems=["x-fails", "y-interrupts"])
+    assert run_gate("unit") == (1, "xy")

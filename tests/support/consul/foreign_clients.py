@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.support.downloads import download
 from tests.support.nodes.processes import Mesh
-from tests.support.plugins.isolation import host_network
 from tests.support.promises import PATIENCE_S
 
 NPM_CONSUL = "consul@2.0.1"
@@ -37,8 +37,7 @@ def npm_home(directory: Path) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "package.json").write_text('{"private": true}')
     command = ["npm", "install", "--no-audit", "--no-fund", "--loglevel=error", NPM_CONSUL]
-    with host_network():
-        subprocess.run(command, cwd=directory, check=True, timeout=120, stdin=subprocess.DEVNULL)
+    download(command, directory)
     shutil.copy(Path(__file__).with_name("npm_consul.cjs"), directory)
     return directory
 

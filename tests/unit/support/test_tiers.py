@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.downloads import DownloadFailed, require_success
 from tests.tiers import costs, results
 from tests.tiers.parts import part_of
-from tests.tiers.results import Result
+from tests.tiers.results import Run
 from tests.tiers.rules import Tier, tier_of
 from tests.tiers.selection import may_have_quick_tests
 from tests.tiers.shares import divide
@@ -59,11 +60,30 @@ def test_a_file_belongs_to_the_first_part_that_matches():
     assert part_of("tests/new_layer/test_a.py") is None
 
 
-def test_the_table_remarks_on_old_and_long_runs():
-    known = {"a": Result("new", "passed", 61), "b": Result("old", "failed", 601)}
-    assert results.table("abc", known, "new").splitlines() == [
+def test_the_table_keeps_every_failure():
+    runs = [
+        Run("a", "old", "failed", 5, "a.1.log", ["test_x"]),
+        Run("a", "new", "stopped", 60, "a.2.log"),
+        Run("a", "new", "passed", 1, "a.3.log"),
+        Run("b", "old", "failed", 601, "b.1.log"),
+        Run("b", "old", "passed", 9, "b.2.log"),
+    ]
+    assert results.table("abc", runs, "new").splitlines() == [
         "PART  COMMIT  RESULT   TIME",
         "a     new     passed   1:01",
-        "b     old     failed   10:01  ran before the last change; over ten minutes: divide it",
+        "b     old     failed   10:01  ran before the last change; another run has passed, which does not count",
         "c     -       not run  -",
+        "",
+        "a has failed at old. Its log: a.1.log",
+        "    test_x",
+        "",
+        "b has failed at old. Its log: b.1.log",
     ]
+
+
+def test_only_an_error_of_the_network_is_a_failed_download():
+    require_success(0, "Retrying after connection broken by a timeout")
+    with pytest.raises(DownloadFailed):
+        require_success(1, "Temporary failure in name resolution")
+    with pytest.raises(AssertionError):
+        require_success(1, "error: incompatible types")
