@@ -34,7 +34,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: packaging/release wheel
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheel-${{ matrix.python }}-${{ matrix.runner }}
           path: dist/release/
@@ -57,7 +57,7 @@ jobs:
       - run: sudo apt-get update -qq && sudo apt-get install -qq -y catatonit podman rpm
       - run: packaging/release packages
       - run: packaging/release image
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.runner }}
           path: dist/release/
@@ -75,17 +75,18 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           path: dist/release/
           merge-multiple: true
       - run: packaging/release finish
-      - uses: actions/attest-build-provenance@v3
-        with:
-          subject-checksums: dist/release/SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/notes.md dist/release/*
         env:
           GH_TOKEN: ${{ github.token }}
+      - uses: actions/attest-build-provenance@v3
+        continue-on-error: ${{ github.event.repository.private }} # it then needs GitHub Enterprise Cloud
+        with:
+          subject-checksums: dist/release/SHA256SUMS
 
   pypi:
     if: vars.PUBLISH_TO_PYPI == 'true'
@@ -96,7 +97,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           pattern: wheel-*
           path: dist/

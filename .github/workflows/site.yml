@@ -27,7 +27,7 @@ jobs:
           python-version: "3.11"
       - run: pip install -c requirements.lock zensical markdown-it-py
       - run: python docs/site/build.py
-      - uses: actions/upload-pages-artifact@v4
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: build/site/html
 
@@ -44,4 +44,4 @@ jobs:
       url: ${{ steps.deployment.outputs.page_url }}
     steps:
       - id: deployment
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5

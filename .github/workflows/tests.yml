@@ -1,5 +1,5 @@
-# Runs the README's two commands as an ordinary user, on x86-64 and Arm, and builds the packages on Arm.
-# The other tiers need root on Debian: see .ci/run.
+# Runs the README's two commands as an ordinary user, on x86-64 and Arm, and the static checks.
+# It also builds the packages on Arm. The other tests need root on Debian: see full.yml.
 name: Tests
 
 on:
@@ -36,6 +36,21 @@ jobs:
           check-latest: true
       - run: packaging/install --demo
       - run: packaging/install --tests && .venv/bin/pytest
+
+  static:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    env:
+      LICTOR_PURE: "1"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: packaging/install --all-tests
+      - run: .venv/bin/pytest tests/gate/test_static.py # ruff, mypy and the import rules
 
   arm-packages:
     runs-on: ubuntu-24.04-arm

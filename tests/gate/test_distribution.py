@@ -32,6 +32,13 @@ def test_the_workflow_runs_the_readmes_commands() -> None:
     assert [step["run"] for step in workflow["jobs"]["readme"]["steps"] if "run" in step] == commands
 
 
+def test_pull_requests_get_the_static_checks() -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())
+    assert ".venv/bin/pytest tests/gate/test_static.py" in [
+        step.get("run") for step in workflow["jobs"]["static"]["steps"]
+    ]
+
+
 def test_the_readme_shows_the_example_test() -> None:
     (shown,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     assert (ROOT / "examples/test_failover.py").read_text().endswith(shown)
