@@ -35,8 +35,8 @@ def render(root: Path, published: Mapping[str, Result]) -> dict[Path, str]:
     parts = {name: _section(name, result) for name, result in published.items()}
     parts["summary"] = _bullets(summary.page_sentences(published))
     parts["precision"] = _wrapped(summary.precision(published))
-    headlines = summary.readme_sentences(published)
-    parts["figures"] = f"{_bullets(list(map(str, headlines)))}\n\n{_wrapped(summary.origins(headlines))}"
+    headlines = summary.headlines(published)
+    parts["figures"] = f"{summary.readme_table(headlines)}\n\n{_wrapped(summary.origins(headlines))}"
     texts = {page: (root / page).read_text("utf-8") for page in (PAGE, *OTHER_PAGES.values())}
     for name, content in parts.items():
         page = OTHER_PAGES.get(name, PAGE)

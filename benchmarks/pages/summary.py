@@ -28,7 +28,7 @@ class Comparison(NamedTuple):
     floor: float = 1e-9
     """A smaller value counts as this, so that a peer without failed calls has a finite advantage."""
     sentence: str = ""
-    """Describes it in the README, if the label is not enough."""
+    """Describes it in the summary, if the label is not enough."""
 
     def values(self, published: Results) -> tuple[float, float]:
         """Return Lictor's value and the peer's."""
@@ -88,7 +88,7 @@ PROXIES = [
                "least-request", floor=1),
     Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
                "lictor", "envoy", floor=1),
-    Comparison("Failed calls if large packets are dropped", "Envoy", "stalls",
+    Comparison("Failed calls of 200 if large packets are dropped", "Envoy", "stalls",
                "large_packets: failed small calls of 200", "lictor", "envoy", floor=1, sentence=_PACKETS + _SHARED),
     Comparison("Failed calls if a firewall forgets connections", "Envoy", "stalls", "firewall: failed calls of 200",
                "lictor", "envoy", floor=1, sentence=_FIREWALL + _SHARED),
@@ -131,6 +131,8 @@ class Sentence(NamedTuple):
     title: str
     text: str
     result: Result
+    row: tuple[str, str] = ("", "")
+    """What it measures and its rounded value, for the README's table."""
 
     def __str__(self) -> str:
         return f"**{self.title}.** {self.text}"
@@ -151,7 +153,7 @@ def origins(sentences: list[Sentence]) -> str:
     return " ".join([f"Measured {usual}.", *(f"*{one.title}* was measured {one.origin}." for one in exceptions)])
 
 
-def readme_sentences(published: Results) -> list[Sentence]:
+def headlines(published: Results) -> list[Sentence]:
     """Return three chosen figures, and the worst results of two benchmarks."""
     ranked = _ranked([*PROXIES, *SERVERS], published)
     worst = ranked[-1]
@@ -165,9 +167,15 @@ def readme_sentences(published: Results) -> list[Sentence]:
     ]
 
 
+def readme_table(sentences: list[Sentence]) -> str:
+    """Return the headlines as a table, without their intervals."""
+    rows = (f"| {one.title} | {' | '.join(one.row)} |" for one in sentences)
+    return "\n".join(["| | Measure | Result |", "|---|---|---|", *rows])
+
+
 def page_sentences(published: Results) -> list[str]:
-    """Return the README's sentences, and those on balancing and scale."""
-    *chosen, weak, worst = (sentence.with_origin() for sentence in readme_sentences(published))
+    """Return the headlines, and those on balancing and scale."""
+    *chosen, weak, worst = (sentence.with_origin() for sentence in headlines(published))
     return [*chosen, _balancing(published["bad_instances"]).with_origin(), _scale(published["scale"]), weak, worst]
 
 
@@ -184,23 +192,24 @@ def _proxy_cpu(published: Results) -> Sentence:
         f"{_cpu(HTTP.ratio(published))} for typical HTTP requests. "
         f"For large requests, they {_cpu(LARGE_HTTP.ratio(published))}."
     )
-    return Sentence("Proxies", text, result)
+    return Sentence("Proxies", text, result, ("CPU per HTTP request, with mTLS", _brief(HTTP, published)))
 
 
 def _failover(result: Result) -> Sentence:
     pause_s = number(figure(result, "kill, s", "Lictor"))
-    return Sentence("Failover", f"When the leader is killed, writes resume after {pause_s} s.", result)
+    text = f"When the leader is killed, writes resume after {pause_s} s."
+    return Sentence("Failover", text, result, ("Time without writes after the leader is killed", f"{pause_s} s"))
 
 
 def _everyday(published: Results) -> Sentence:
     result = published[MIX.benchmark]
-    ratios = [MIX._replace(row=row).ratio(published) for row in result.figures]
+    ratios = [MIX._replace(row=row).ratio(published) for row in result.figures if row != MIX.row]
     text = (
         f"Against {_peer(result, MIX.peer)}, an agent and its servers {_cpu(MIX.ratio(published))} for a mix of "
         f"everyday requests. For the best kind of request, they {_cpu(min(ratios))}. "
         f"For the worst, they {_cpu(max(ratios))}."
     )
-    return Sentence("Writes and reads", text, result)
+    return Sentence("Writes and reads", text, result, ("CPU for a mix of everyday requests", _brief(MIX, published)))
 
 
 def _balancing(result: Result) -> Sentence:
@@ -230,10 +239,23 @@ def _loss(title: str, one: Comparison, published: Results) -> Sentence:
     peer = _peer(result, one.peer)
     ours, theirs = map(number, one.values(published))
     text = one.sentence.format(ours=ours, theirs=theirs, peer=peer, ratio=one.text(published))
+    row = (one.label, _brief(one, published))
     if text and one.advantage(published) != 1:
-        return Sentence(title, text, result)
+        return Sentence(title, text, result, row)
     base = f"where {peer} is 1" if one.measure else f"with {peer}"
-    return Sentence(title, f"{one.label}: {one.text(published)}, {base}.", result)
+    return Sentence(title, f"{one.label}: {one.text(published)}, {base}.", result, row)
+
+
+def _brief(one: Comparison, published: Results) -> str:
+    """Return a result beside its peer's. A ratio is rounded to two digits."""
+    peer = _peer(published[one.benchmark], one.peer)
+    if not one.measure:
+        ours, theirs = map(number, one.values(published))
+        return f"{ours}, against {theirs} with {peer}"
+    ratio = one.ratio(published)
+    if not ratio.is_clear:
+        return f"about the same as {peer}"
+    return f"{number(float(f'{ratio.value:.2g}'))} times that of {peer}"
 
 
 def _cpu(ratio: Ratio) -> str:

@@ -37,8 +37,8 @@ def ratio(column: str, value: float) -> dict[str, float]:
     return {column: value, f"{column}, lowest": value - 0.05, f"{column}, highest": value + 0.05}
 
 
-def readme_with(name: str, figures: Figures) -> list[str]:
-    return [sentence.with_origin() for sentence in summary.readme_sentences(published_with(name, figures))]
+def headlines_with(name: str, figures: Figures) -> list[str]:
+    return [sentence.with_origin() for sentence in summary.headlines(published_with(name, figures))]
 
 
 @pytest.mark.parametrize(
@@ -74,15 +74,28 @@ def test_numbers() -> None:
 
 def test_a_headline_states_the_mix_and_the_range() -> None:
     values = {"mixed": 1.02, "read": 0.1, "lock": 9}
-    sentences = readme_with("everyday", {row: ratio("Lictor/Consul CPU µs", value) for row, value in values.items()})
+    sentences = headlines_with(
+        "everyday", {row: ratio("Lictor/Consul CPU µs", value) for row, value in values.items()}
+    )
     assert len(sentences) == 5
     assert "no clear difference in CPU (0.97 to 1.07) for a mix" in sentences[2]
     assert "best kind of request, they use 0.10 times" in sentences[2]
     assert sentences[2].endswith("they use 9.00 times the CPU (8.95 to 9.05). Measured on release 1.0.0.")
 
 
-def test_the_readme_has_the_worst_result() -> None:
-    sentences = readme_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 900)})
+def test_the_mix_is_no_kind_of_request() -> None:
+    sentences = headlines_with("everyday", {"mixed": ratio("Lictor/Consul CPU µs", 9)})
+    assert sentences[2].count("9.00 times") == 1
+
+
+def test_the_readme_rounds_the_worst_result() -> None:
+    published = published_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 903.4)})
+    last_row = summary.readme_table(summary.headlines(published)).splitlines()[-1]
+    assert last_row.startswith("| The worst result | CPU for a bulk transfer | 900 times that of Envoy")
+
+
+def test_the_summary_has_the_worst_result() -> None:
+    sentences = headlines_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 900)})
     assert sentences[-1].startswith("**The worst result.** CPU for a bulk transfer: 900.00 (899.95 to 900.05)")
 
 

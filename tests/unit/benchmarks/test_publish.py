@@ -61,7 +61,7 @@ def test_a_run_replaces_its_result_and_the_documents(checkout: Checkout) -> None
     assert (result.release, result.commit) == (LICTOR_VERSION, "abc")
     assert result.commands == [f"python -m benchmarks.fake {fault}" for fault in FAULTS]
     readme, page, _ = checkout.files()
-    assert "writes resume after 7.25 s." in readme
+    assert "after the leader is killed | 7.25 s |" in readme
     assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in " ".join(page.split())
     assert "| partitioned | 7.25 |" in page
 
