@@ -178,8 +178,8 @@ class Resizer:
     def _require_unused(self) -> None:
         """Refuse to remove the user's services. Their sidecars would keep running, and miss all later denials."""
         descriptions = []
-        pids = []
-        commands = []
+        pids: list[str] = []
+        commands: list[str] = []
         for node in (name for name in self.changes.removed if name in self._cluster.names):
             host = Host(self._cluster, node)
             declared = {workload.name for workload in host.workloads}
