@@ -152,10 +152,13 @@ def _duration_s(pace: Pace, case: Case) -> float:
     return pace.pause_s + (size / pace.bytes_per_s if pace.bytes_per_s else 0.0)
 
 
-def _is_reset_early(case: Case, call: Call) -> bool:
-    """`Difference.LARGE_EARLY_RESPONSE`: whether the caller's window may hold back the end of a response."""
+def _is_reset_early(case: Case, call: Call, direct: Received, proxied: Received) -> bool:
+    """`Difference.LARGE_EARLY_RESPONSE`: whether a slow caller has got a correct start of a response, and an error."""
     is_from_envoy = case.route == "envoy-callee" and case.parses_http and case.client == "h2"
-    return is_from_envoy and call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
+    is_large_and_early = call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
+    reads_slowly = bool(case.client_reads.bytes_per_s or case.client_reads.pause_s)
+    is_cut = proxied.end == "error" and proxied.statuses == direct.statuses and proxied.is_start_of(call.response)
+    return is_from_envoy and is_large_and_early and reads_slowly and is_cut
 
 
 def _summary(case: Case, seen: Observations) -> dict[str, object]:
@@ -168,8 +171,7 @@ def _summary(case: Case, seen: Observations) -> dict[str, object]:
         if call.request.cut:
             summary[f"the end of request {index}"] = request.end
             continue
-        is_in_buffer = drops_buffer and case.pipelines and case.client != "h2"  # as the earlier responses may be
-        if is_in_buffer or _is_reset_early(case, call):
+        if drops_buffer and case.pipelines and case.client != "h2":  # the earlier responses may be in that buffer
             summary[f"response {index} is correct or fails"] = response.is_start_of(call.response)
         else:
             is_reset = call.response.cut == "reset" or (bool(call.response.cut) and drops_buffer)
@@ -183,8 +185,12 @@ def _summary(case: Case, seen: Observations) -> dict[str, object]:
 
 def differences(case: Case, envoy: Envoy | None = None) -> list[str]:
     """Return how a case differs through its proxies; empty if it does not."""
-    expected = _summary(case, socket_time.run(directly(case)))
+    direct = socket_time.run(directly(case))
+    expected = _summary(case, direct)
     seen, problems = socket_time.run(through_proxies(case, envoy))
     actual = _summary(case, seen)
+    for index, call in enumerate(case.calls):
+        if _is_reset_early(case, call, direct.responses[index], seen.responses[index]):
+            expected.pop(f"response {index}", None)
     changed = [key for key in expected if expected[key] != actual[key]]
     return [f"{key}: {expected[key]} became {actual[key]}" for key in changed] + problems
