@@ -22,6 +22,7 @@ from cli.terminal.flags import Args, Commands, Flag, duration, port
 from cli.terminal.output import echo, note
 from node.api.client.issued_tokens import create_host_token
 from node.host.directory import HostDirectory
+from node.host.directory_lock import directory_lock
 from node.host.files import update_private
 from node.host.host_tokens import (
     MANAGEMENT,
@@ -173,24 +174,25 @@ def _add(args: Args, definition: Definition) -> None:
     upstreams = definition.upstreams()
     partial_row = cast("AgentServiceRow", {"ID": instance, "Proxy": {"Upstreams": upstreams}})
     merge(as_proxy_service(partial_row).upstreams)  # validates
-    api = api.copy_with(token=_service_token(api, directory, name))
-    shared = _is_shared(args, directory, instance)
-    supervisor = supervisor_of(directory)
-    unit = _shared_unit(directory) if shared else _unit(directory, instance)
-    before = fetch_registration(api, sidecar_id)
-    record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
-    with as_owner(directory):
-        was_added = record.exists()
-    sidecar_port = args.number("sidecar-port") or definition.sidecar.port or (before["Port"] if before else 0)
-    held = []
-    if before and not supervisor.failure(unit):
-        held = _listeners(before["Port"], upstreams_of(before))
-    elif not before and was_added and is_started(supervisor, unit):  # the agent has lost its data
-        held = _listeners(sidecar_port, upstreams)
-    sidecar_port = _choose_ports(api, definition, sidecar_port, {number for _, number in held})
-    # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
-    with _recorded(directory, record, name if shared else api.token) as is_new_record:
-        api.agent.register_service(definition.registration(sidecar_port), replace_checks=True)
+    with directory_lock(directory):  # or two commands would both find a port free, or a token missing
+        api = api.copy_with(token=_service_token(api, directory, name))
+        shared = _is_shared(args, directory, instance)
+        supervisor = supervisor_of(directory)
+        unit = _shared_unit(directory) if shared else _unit(directory, instance)
+        before = fetch_registration(api, sidecar_id)
+        record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
+        with as_owner(directory):
+            was_added = record.exists()
+        sidecar_port = args.number("sidecar-port") or definition.sidecar.port or (before["Port"] if before else 0)
+        held = []
+        if before and not supervisor.failure(unit):
+            held = _listeners(before["Port"], upstreams_of(before))
+        elif not before and was_added and is_started(supervisor, unit):  # the agent has lost its data
+            held = _listeners(sidecar_port, upstreams)
+        sidecar_port = _choose_ports(api, definition, sidecar_port, {number for _, number in held})
+        # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
+        with _recorded(directory, record, name if shared else api.token) as is_new_record:
+            api.agent.register_service(definition.registration(sidecar_port), replace_checks=True)
     if shared or is_new_record:
         supervisor.start(unit, restart=not shared)  # a shared proxy follows the registration
     elif _settings(before) != _settings(fetch_registration(api, sidecar_id)):

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import msgspec
@@ -13,6 +10,7 @@ import msgspec
 from cli.errors import CliError
 from cli.terminal.output import note
 from cli.terminal.output_files import write_output
+from node.host.directory_lock import directory_lock
 from node.host.files import is_stream
 
 
@@ -93,20 +91,9 @@ class Progress:
 
     def _replace(self, own: list[_Entry]) -> None:
         """Replace this cluster's entry. The file is read again, because another upgrade may be running."""
-        with _locked(self._path.parent):
+        with directory_lock(self._path.parent):
             entries = [entry for entry in self._read() if not self._is_own(entry) and entry != self._resumed] + own
             if not entries:
                 self._path.unlink(missing_ok=True)
                 return
             write_output(self._path, [msgspec.json.format(msgspec.json.encode(entries)), b"\n"], mode=0o666)
-
-
-@contextmanager
-def _locked(directory: Path) -> Iterator[None]:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        with suppress(OSError):  # some network file systems cannot lock a directory
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
