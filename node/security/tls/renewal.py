@@ -39,7 +39,8 @@ log = logging.getLogger("lictor.certificates")
 CHECK_INTERVAL_S = 30.0
 """Short, because the clock may jump."""
 RETRY_S_MIN = 2.0
-RETRY_S_MAX = 300.0
+RETRY_S_MAX = 30.0
+"""Short, because a rotation of the node CA waits for every live node, also for one that had a full disk."""
 RENEWAL_FRACTION = 2 / 3
 
 
