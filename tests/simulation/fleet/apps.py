@@ -72,11 +72,12 @@ def arrivals(fleet: Fleet, seconds: float, chance: random.Random) -> list[Call]:
 
 
 def _usual_status(fleet: Fleet, disturbed_s: float, draw: float) -> int:
+    has_statuses = fleet.shows_statuses or not fleet.is_tcp
     if 0 <= disturbed_s - OUTAGE_DELAY_S < fleet.outage_s:
-        return NO_RESPONSE if fleet.is_tcp else 503
+        return 503 if has_statuses else NO_RESPONSE
     if draw < fleet.errors:
-        return NO_RESPONSE if fleet.is_tcp else 500
-    return 404 if draw < fleet.errors + fleet.client_errors else 200
+        return 500 if has_statuses else NO_RESPONSE
+    return 404 if draw < fleet.errors + fleet.client_errors else fleet.healthy_status
 
 
 class Server:
@@ -102,16 +103,17 @@ class Server:
             return Reply(GAVE_UP, deadline)
         if fault == "wrong" or (fault == "failing" and call.luck < app.degree):
             return Reply(app.status, soon)
-        if call.status != 200:
+        fails_late = call.status == 500 and self._fleet.errors_take_work
+        if call.status != self._fleet.healthy_status and not fails_late:
             return Reply(call.status, soon, is_right=call.status == 404)
         work_s = app.work_s * call.work
         if fault in ("slow", "cold"):  # only until the fault ends
             work_s = min(work_s * app.degree, self._fault_end - now + work_s)
         elif fault == "pausing":
             work_s += max(0.0, app.degree - (now - self._fault_start) % (PAUSE_PERIODS * app.degree))
-        return self._work(now, work_s, app.distance_s + call.blocks_s, deadline)
+        return self._work(call.status, now, work_s, app.distance_s + call.blocks_s, deadline)
 
-    def _work(self, now: float, work_s: float, delay_s: float, deadline: float) -> Reply:
+    def _work(self, status: int, now: float, work_s: float, delay_s: float, deadline: float) -> Reply:
         busy_until = self._busy_until
         workers = self._app.workers
         while busy_until and busy_until[0] <= now:
@@ -128,4 +130,4 @@ class Server:
         greeted_at = now + GREETING_S if self._fleet.is_tcp and self._app.work_s >= SESSION_S else math.inf
         if min(end, greeted_at) > deadline:
             return Reply(GAVE_UP, deadline)
-        return Reply(200, end, is_right=True, greeted_at=greeted_at)
+        return Reply(status, end, is_right=status == self._fleet.healthy_status, greeted_at=greeted_at)

@@ -50,6 +50,10 @@ class Fleet:
     is_tcp: bool = False
     shows_statuses: bool = False
     """Whether its TCP connections carry HTTP/1."""
+    healthy_status: int = 200
+    """Of a right response."""
+    errors_take_work: bool = False
+    """Whether a call that fails at any instance first waits for a worker, and takes the usual time."""
     is_regular: bool = False
     """Whether calls arrive at fixed intervals, and not at random."""
     is_idempotent: bool = False
@@ -182,7 +186,26 @@ def _fleet(chance: random.Random, mix: Mix) -> Fleet:
         recovers=chance.random() < 0.2,
     )
     apps = _with_faults(chance, mix, fleet, _healthy_apps(chance, mix, fleet, work_s))
-    return replace(fleet, apps=tuple(apps))
+    fleet = replace(fleet, apps=tuple(apps))
+    return _without_protocol(chance, fleet) if not is_tcp and chance.random() < 0.15 else fleet
+
+
+def _without_protocol(chance: random.Random, fleet: Fleet) -> Fleet:
+    """Return an HTTP service whose protocol is not declared. Each request has a connection of its own.
+
+    A wrong instance may redirect too, so its healthy peers respond with 200.
+    """
+    has_wrong_app = any(app.fault == "wrong" for app in fleet.apps)
+    return replace(
+        fleet,
+        is_tcp=True,
+        shows_statuses=True,
+        healthy_status=200 if has_wrong_app else chance.choice((200, 200, 302, 401)),
+        errors=_sometimes(chance, 0.5, 0.05, 0.9),
+        errors_take_work=chance.random() < 0.5,
+        client_errors=0.0,
+        long_polls=0.0,
+    )
 
 
 def _healthy_apps(chance: random.Random, mix: Mix, fleet: Fleet, work_s: float) -> list[App]:

@@ -17,6 +17,10 @@ _SLOW = App(0.05, fault="slow", degree=20)
 _PAUSING = App(0.02, fault="pausing", degree=0.6)
 _COLD = App(0.05, fault="cold", degree=10)
 _UNEQUAL = _fleet(App(0.2, workers=2), App(0.2, workers=8), rate=30)
+_QUEUING = App(0.05, workers=5, fault="slow", degree=60)
+_SHARED_ERRORS = _fleet(
+    _QUEUING, _FAST, rate=6, warm_s=20, is_tcp=True, shows_statuses=True, errors=0.6, errors_take_work=True
+)
 
 SITUATIONS = {
     "one of two becomes 8 times slower": _fleet(
@@ -39,5 +43,9 @@ SITUATIONS = {
     "2 and 8 workers, and all fail 5% of the calls": replace(_UNEQUAL, errors=0.05, rate=34),
     "2 and 8 workers, with four callers": replace(_UNEQUAL, callers=4),
     "2 and 8 workers, over TCP": replace(_UNEQUAL, is_tcp=True),
+    "one of two is slow over TCP, and all respond with 500 to 60% of the calls": _SHARED_ERRORS,
+    "one of three is slow over TCP, and all respond with 500 to 30% of the calls": replace(
+        _SHARED_ERRORS, apps=(_QUEUING, _FAST, _FAST), rate=12, errors=0.3
+    ),
     "2 and 8 workers that reject calls when they are full": replace(_UNEQUAL, when_full=503),
 }

@@ -30,6 +30,17 @@ FOUND: dict[str, Case] = {
         )
         for status in (404, 500)
     },
+    **{
+        f"an HTTP app behind tcp that responds with 503 at once, beside {others} with {status}": Fleet(
+            (*[App(0.001, fault="slow", degree=400)] * others, App(0.001, fault="wrong", status=503)),
+            rate=6,
+            is_tcp=True,
+            shows_statuses=True,
+            healthy_status=status,
+            warm_s=warm_s,
+        )
+        for others, status, warm_s in ((1, 302, 20), (2, 401, 0), (7, 302, 20))
+    },
     "a distant instance whose capacity is needed": Fleet(
         (App(0.3, workers=8), App(0.3, 0.6, workers=8)), rate=34, is_regular=True, when_full=500
     ),

@@ -64,6 +64,49 @@ def test_an_unanswered_connection_is_an_error_unless_later_ones_were_answered():
     assert shares.share_min == (1 / BUDGET) ** 2
 
 
+def with_first_errors(rate, samples):
+    item = instance()
+    item.stats.first_errors.value = rate
+    item.stats.first_errors.samples = samples
+    return item
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "is_error"),
+    [
+        ((1.0, 50), [], False),
+        ((1.0, 50), [(1.0, 50)], False),
+        ((0.7, 50), [(0.5, 50)], False),
+        ((0.8, 50), [(0.5, 50)], True),
+        ((0.1, 50), [(0.0, 50)], False),
+        ((0.2, 50), [(0.0, 50)], True),
+        ((0.0, 50), [(1.0, 50)], False),
+        ((1.0, 50), [(0.0, 0)], False),  # the other is new
+        ((0.9, 50), [(0.0, 1), (0.9, 50)], False),
+        ((1.0, 50), [(0.0, 2)], True),
+        ((1.0, 50), [(0.0, 0), (0.0, 1), (1.0, 50), (0.0, 50)], True),
+        ((0.0, 0), [(0.0, 50)], False),  # it is new itself
+        ((1.0, 1), [(0.0, 50)], True),
+    ],
+)
+def test_a_first_5xx_is_an_error_only_where_they_are_far_more_frequent(own, others, is_error):
+    item = with_first_errors(*own)
+    shares = compared(item, *(with_first_errors(*other) for other in others))
+    shares.record_first_status(item, 503, 0.0)
+    assert (item.stats.errors.value > 0, item.stats.was_served) == (is_error, False)
+
+
+def test_first_statuses_are_forgotten_so_that_an_instance_can_recover():
+    item, other = with_first_errors(1.0, 50), with_first_errors(0.5, 50)
+    shares = compared(item, other)
+    shares.record_first_status(item, 499, 0.0)
+    shares.update([item, other], [], 5 * c.FADE_S)
+    for status in (200, 500) * 5:
+        shares.record_first_status(item, status, 0.0)
+        shares.record_first_status(other, status, 0.0)
+    assert (item.stats.errors.value, other.stats.errors.value) == (0, 0)
+
+
 def test_an_instance_is_broken_if_it_fails_most_calls_by_more_than_a_standard_error():
     cases = {(0.62, 16): False, (0.63, 16): True, (0.85, 0.5): False, (0.86, 0.5): True, (0.5, 1e9): False}
     for (errors, samples), is_broken in cases.items():
