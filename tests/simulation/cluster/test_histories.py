@@ -45,6 +45,9 @@ FOUND = {
     "simulated servers that start together share their listening sockets": (
         "1360001 --steps roll_back_servers:follower:886"
     ),
+    "after a full disk, an agent's backoff holds up a rotation of the node CA": (
+        "2 --steps full_disk:agent:96 check_availability:leader:1 rotate_node_ca:leader:1"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
