@@ -109,6 +109,8 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         node_checks=body.all_node_checks(),
         service_checks=body.service_checks,
     )
+    if session.node == ctx.agent.options.node:
+        await ctx.agent.sync.wait_for_takeover()
     return json_response({"ID": await write(ctx, request, commands.SessionCreate(session))})
 
 

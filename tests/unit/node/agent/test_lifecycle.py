@@ -465,6 +465,35 @@ async def test_a_host_with_a_live_nodes_name_waits_until_that_node_fails(tmp_pat
     await made.close()
 
 
+@pytest.mark.parametrize("other_fails", [True, False])
+async def test_a_new_session_outlives_the_replacement_of_a_restored_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, other_fails: bool
+) -> None:
+    """A snapshot from before a rebuild has this node with its former ID. If that stays alive, nothing waits long."""
+    monkeypatch.setattr("node.agent.sync.TAKEOVER_WAIT_S", PATIENCE_S if other_fails else 0.05)
+    made = await backend()
+    former = Node(node="n1", address="127.0.0.1", id="11111111-1111-1111-1111-111111111111")
+
+    async def former_is(status: str) -> None:
+        check = Check(node="n1", check_id="serfHealth", name="Serf Health Status", status=status)
+        await made.apply(commands.CatalogRegister(node=former, checks=(check,)))
+
+    async with serving(tmp_path, backend=made) as node:
+        sync = node.agent.sync
+        await eventually(lambda: statuses(made))
+        await made.apply(commands.DeregisterNode(node="n1"))
+        await former_is("passing")
+        await eventually(lambda: sync.conflicting_host_id)
+        creation = asyncio.create_task(node.put("/v1/session/create"))
+        await eventually(lambda: creation.done() or sync._waiters)
+        if other_fails:
+            await former_is("critical")
+            await eventually(lambda: not sync.conflicting_host_id)
+        await asyncio.wait_for(creation, PATIENCE_S)
+        assert len((await made.query("session.list", {})).value) == 1
+    await made.close()
+
+
 @pytest.mark.parametrize("periodic_comparison", [False, True])
 async def test_a_host_whose_first_push_was_rejected_waits_until_the_other_host_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, periodic_comparison: bool
