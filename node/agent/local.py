@@ -36,7 +36,16 @@ NODE_ITEM: Item = ("node", "")
 
 
 class SidecarOrigin(msgspec.Struct, frozen=True):
-    """Who registered a sidecar. A sidecar process registers itself each time it reconnects to the agent."""
+    """Who registered a sidecar. A sidecar process registers itself each time it reconnects to the agent.
+
+    The registration is in one of these states:
+
+    - No process has registered it: there is no ``digest``.
+    - A process owns it: there is a ``digest``, and neither ``declared`` nor ``overridden`` is set.
+    - Someone else owns it: they registered it before the process (``declared``), or after it (``overridden``).
+
+    The other flags describe the last process and its app, in any combination.
+    """
 
     digest: str = ""
     """Digest of the definition that the process sent; empty if no sidecar process registered the service."""

@@ -68,7 +68,21 @@ class StreamRejected(ProxyError):
 
 
 class UpdateStream:
-    """One sidecar's configuration stream: connects, yields updates and reconnects."""
+    """One sidecar's configuration stream: connects, yields updates and reconnects.
+
+    The sidecar passes through these phases, which outlast a reconnection:
+
+    - Starting, until ``_configured``: no update has had the upstreams yet. The agent may then use its cache.
+    - Serving: it applies and acknowledges updates.
+    - ``is_leaving``: the agent has deregistered it. This ends with the drain time, or with a new registration.
+    - ``_draining``: this process is stopping. Its acknowledgements say so, and a lost agent is no longer logged.
+
+    The last two can overlap. ``replaced`` and ``_finished`` say why the process stops: another one has taken over, or
+    the wrapped command has succeeded. A process that was replaced does not report that it has finished.
+
+    ``_upstreams_known`` and ``_former_sent`` belong to one connection, and are cleared when it opens. The former
+    instances are sent only after the upstreams are known.
+    """
 
     def __init__(
         self,

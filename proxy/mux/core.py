@@ -68,7 +68,21 @@ class StreamOwner(Protocol):
 
 
 class MuxStream:
-    """One stream. ``peer`` gets what is received, ``owner`` observes its state."""
+    """One stream. ``peer`` gets what is received, ``owner`` observes its state.
+
+    It passes through these phases, and can skip any before the last:
+
+    - Opened: not ``accepted`` yet. The dialing side may already send data and its FIN.
+    - Accepted: the app is connected, so the stream can no longer be refused.
+    - Closing: ``peer`` is a `Discard`, and ``fin_requested`` is set. What is ``pending`` is still sent.
+    - ``closed``: both directions have ended, or the stream was refused, reset or lost. The core has forgotten it,
+      nothing is ``pending``, and writes are ignored.
+
+    Each direction ends separately, and no flag is ever cleared. ``fin_in`` means that the other side's FIN has
+    arrived. ``fin_requested`` means that the local channel has ended. ``fin_out`` follows it once nothing is
+    ``pending``, unless ``_is_truncated`` is set. ``data_sent`` means that some data has left, which may therefore
+    have reached the app.
+    """
 
     __slots__ = (
         "_calls", "_core", "_credit", "_header", "_header_size", "_is_truncated", "_window", "accepted", "closed",
@@ -342,7 +356,20 @@ def set_calls(channel: Channel, count: int) -> None:
 
 
 class MuxCore:
-    """Either side of a session. ``acceptor`` receives the streams that the peer opens; None on the dialing side."""
+    """Either side of a session. ``acceptor`` receives the streams that the peer opens; None on the dialing side.
+
+    It passes through these phases:
+
+    - Open: neither ``draining`` nor ``going_away`` is set. Only in this phase does the dialing side open streams.
+    - Winding down: we have sent a GOAWAY (``draining``), or received one (``going_away``), or both. Open streams
+      continue. While ``draining``, an OPEN is refused, unless ``_accepts_in_flight`` is set and the peer has yet to
+      acknowledge the GOAWAY. A lost session also sets ``draining``. Neither flag is ever cleared.
+    - `finished`: it is winding down, no stream is left, and all output has been taken.
+
+    The other flags are independent of the phase. ``blocked`` holds back the streams' data, but control frames are
+    still queued. ``sends_dialed`` and ``sends_causes`` follow from the protocol's version. ``widens_windows`` and
+    ``has_alternatives`` are hints from the session and its pool.
+    """
 
     def __init__(
         self,

@@ -94,6 +94,21 @@ class TcpTransport(Handler):
     """A TCP connection. It calls its protocol as asyncio does.
 
     ``connection_lost`` is never called from within another callback.
+
+    ``_state`` only moves forward, and can skip any state before the last:
+
+    - `_CONNECTING`, only if it dials: writes are tried or queued, and nothing is read.
+    - `_OPEN`: the protocol has had ``connection_made``. Only in this state and the one before are writes accepted.
+    - `_BROKEN`: a write has failed, and the queue is dropped. The protocol still gets what the peer had sent.
+    - `_CLOSING`: the queue is still sent, and what arrives is discarded. With ``_reset_deadline``, a reset follows.
+    - `_CLOSED`: the queue is dropped. The poller then closes the socket, and reports the end to the protocol.
+
+    Reading has four flags. ``_paused`` is the protocol's wish, and ``_unread`` makes it read again when it resumes.
+    ``_read_until_empty`` and ``_eof_in``, which means that the peer sends no more, are never cleared.
+
+    Writing has three. ``_write_paused`` is set from the protocol's ``pause_writing`` to its ``resume_writing``.
+    ``_eof_out`` means that the FIN is sent once the queue is empty. ``_watches_writes`` means that the poller reports
+    when the socket is writable. These two are never cleared.
     """
 
     __slots__ = (

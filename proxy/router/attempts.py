@@ -49,7 +49,20 @@ _NONE_TRIED: Final[frozenset[Key]] = frozenset()
 
 
 class Attempts:
-    """The attempts of one request. The request counts against the circuit breaker until :meth:`close`."""
+    """The attempts of one request. The request counts against the circuit breaker until :meth:`close`.
+
+    It repeats the first three phases for each attempt:
+
+    - Between attempts: ``instance`` is None. The request may be ``queued`` for a slot, or wait for its ``backoff``.
+    - ``_connecting``: the attempt has an ``instance``, and counts as pending at the circuit breaker. An attempt that
+      finds a ready connection skips this phase.
+    - Sent: the attempt has an ``instance``, and waits for the response or relays it.
+    - ``_closed``: the instance and the slot are released. This phase is final.
+
+    A request can be displaced only while it is ``queued`` or ``_connecting``. Once it has a slot (``_has_slot``), it
+    keeps that for all attempts. ``_may_repeat_instance`` describes the last failure. The router sets ``was_sent``,
+    and it is cleared again only if the attempt was lost on the way and ``_delivered`` is not set.
+    """
 
     def __init__(self, router: Router, exchange: Exchange, picker: InstancePicker | None = None) -> None:
         """The router must have admitted the request (:meth:`Router.admit`). ``picker`` overrides the route's."""

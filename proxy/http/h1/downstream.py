@@ -37,7 +37,19 @@ _CHUNKED: Final = headers_of([(b"transfer-encoding", b"chunked")])
 
 
 class Http1Connection(RequestReader):
-    """A client's connection, with the upstream connection of its active request."""
+    """A client's connection, with the upstream connection of its active request.
+
+    `RequestReader` describes the phases and their flags. This class adds the response's progress:
+
+    - Between requests: ``_exchange`` and ``_replay`` are None. ``_server`` may be kept from the last request.
+    - Before the response: ``_exchange`` has no status. A failure can still end in a local reply or, while there is a
+      ``_replay``, in a retry.
+    - During the response: ``_exchange`` has a status. A failure can only abort the connection. ``_stalled`` begins
+      here.
+    - In a tunnel: ``_exchange`` remains although no request is active, so that a new denial can end the tunnel.
+
+    ``_connection_auth`` is never cleared.
+    """
 
     def __init__(self, manager: ConnectionManager, client: Client, *, replay_bytes_max: int) -> None:
         super().__init__(manager, client)

@@ -21,7 +21,24 @@ log = logging.getLogger("lictor.proxy.http")
 
 
 class RequestReader(ChannelProtocol):
-    """The read side of a client connection, attached as its channel's peer. Used on the event loop only."""
+    """The read side of a client connection, attached as its channel's peer. Used on the event loop only.
+
+    It repeats the first three phases for each request:
+
+    - Between requests: ``_active`` is None. ``deadline`` is the idle timeout or, with ``_awaiting_head``, the timeout
+      for the rest of a head.
+    - ``_connecting``: the active request waits for a filter or for an upstream connection. New bytes stay unparsed. A
+      retry returns to this phase.
+    - Forwarding: the active request's body is sent as it arrives, until ``_request_sent``. The response may begin
+      sooner.
+    - ``_tunnelled``: the protocol was switched. ``_active`` is None, and a tunnel is the channel's peer instead.
+    - ``_done``: ``_active`` is None, the backlog is empty, and new bytes are ignored. This phase is final.
+
+    The other flags can be set in any phase. ``_client_ended`` and ``_draining`` are never cleared, and close the
+    connection after the requests that it still has to serve. ``_client_full`` keeps the next request from becoming
+    active. ``_reading_paused`` is set while there is a backlog, or while ``_server_backpressure`` holds up the active
+    request.
+    """
 
     def __init__(self, manager: ConnectionManager, client: Client) -> None:
         self.client = client

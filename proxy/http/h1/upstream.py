@@ -75,7 +75,22 @@ class ResponseHandler(Protocol):
 
 
 class UpstreamConnection(ChannelProtocol):
-    """A connection to a server. Pass it as the channel's peer when dialing, then set :attr:`channel`."""
+    """A connection to a server. Pass it as the channel's peer when dialing, then set :attr:`channel`.
+
+    It repeats the first four phases for each request:
+
+    - Idle: not ``busy``. Any data from the server is an error. `begin` may be called if it is ``reusable``.
+    - Waiting: ``busy``, but not ``response_began``.
+    - Reading heads: ``response_began``, but ``head`` is None. ``_informational`` is set while a 1xx is parsed.
+    - Reading the body: ``head`` is set. ``_until_eof`` means that only the server's EOF ends the body, and
+      ``_send_chunked`` that the client gets it in chunks.
+    - ``_switched``: the handler has taken over the channel, and nothing more is parsed. This phase is final.
+    - ``lost``: it was closed, or has failed. ``busy`` and ``response_began`` still show how far the request had come.
+      This phase is final.
+
+    ``reusable`` never becomes true again, and is false if ``lost`` or ``_requests_ended`` is set. ``keep_client`` and
+    ``_translated`` belong to one request, so `begin` sets them anew.
+    """
 
     request: Http1Request
     """The request in flight, or the last one."""

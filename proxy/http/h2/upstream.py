@@ -43,6 +43,16 @@ class Http2UpstreamConnection(Upstream):
     """A connection to a server, with the exchanges on it.
 
     ``on_end`` is called once, when the connection stops accepting requests.
+
+    It passes through these phases, and can skip any before the last:
+
+    - Not `attached`: it has no channel yet. Requests can be opened, and their frames wait.
+    - Attached, until ``settings_known``: as before, only ``streams_before_settings`` streams may be open.
+    - Ready: the server's limit on streams applies. ``_stream_refused`` makes it `full` until a stream ends.
+    - ``going_away``: it accepts no requests, and closes after the open ones. The flag is never cleared.
+    - Ended: it is `closed`, ``going_away`` and ``_end_reported`` are set, and no exchange is left.
+
+    ``received_any`` is never cleared either. ``_windows_grew`` is set only while a batch of events is handled.
     """
 
     def __init__(
