@@ -48,6 +48,9 @@ FOUND = {
     "after a full disk, an agent's backoff holds up a rotation of the node CA": (
         "2 --steps full_disk:agent:96 check_availability:leader:1 rotate_node_ca:leader:1"
     ),
+    "after a restore from before a rebuild, a server ends its new sessions when it replaces its former node": (
+        "28 --steps start_empty_and_restore:leader:5 restore:follower:7 check_lock_delay:leader:1"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
