@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import uuid
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -41,7 +42,7 @@ from node.host.addresses import split_address
 from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
-from node.host.join_addresses import save_join_addresses
+from node.host.join_addresses import read_join_addresses, save_join_addresses
 from node.host.unfinished_setup import marking_setup
 from node.host.units import (
     AGENT_UNIT,
@@ -60,7 +61,7 @@ from node.host.users import as_owner
 from node.migration.units.lictor_units import override_settings
 from node.processes.startup.token_join import join_cluster
 from node.security.tls.certificates import ensure_local_pki, require_node
-from node.security.tls.join_tokens import parse_token
+from node.security.tls.join_tokens import JoinToken, parse_token
 from node.server.membership import new_cluster
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.values.address import host_port
@@ -182,9 +183,17 @@ def _set_up_member(args: Args, directory: Path) -> None:
         if not has_joined:
             _require_empty(directory)
     servers = _given_servers(args)
+    with as_owner(directory):
+        earlier_addresses = read_join_addresses(directory) if args.boolean("rejoin") else []
     _save_server_addresses(args, servers, directory)
     supervisor = supervisor_of(directory)
-    if not (has_joined and _resume(args, supervisor, directory)):
+    try:
+        has_resumed = has_joined and _resume(args, supervisor, directory, servers)
+    except lockout.TokenOfOtherCluster:
+        with as_owner(directory):
+            save_join_addresses(directory, earlier_addresses)
+        raise
+    if not has_resumed:
         _join(args, servers, directory, is_rejoin=has_joined)
         with as_owner(directory):
             _, node = _load(args, directory)
@@ -284,15 +293,21 @@ def _given_servers(args: Args) -> list[str]:
 def _save_server_addresses(args: Args, servers: list[str], directory: Path) -> None:
     """Tell the agent where else to look for its servers, in case all those that it knows are gone."""
     addresses = list(servers)
-    if os.path.isfile(args.text("token-file")):  # a pipe can be read only once, and the join may need it
-        with suppress(UserFacingError, PkiError):  # the join reports this; a host that has joined needs no token
-            addresses += parse_token(read_text(args.text("token-file"))).servers
+    is_file = os.path.isfile(args.text("token-file"))  # a pipe can be read only once, and the join may need it
+    if is_file and (token := _readable_token(args)) is not None:
+        addresses += token.servers
     if addresses:
         with as_owner(directory):
             save_join_addresses(directory, addresses)
 
 
-def _resume(args: Args, supervisor: Supervisor, directory: Path) -> bool:
+def _readable_token(args: Args) -> JoinToken | None:
+    with suppress(UserFacingError, PkiError):  # the join reports this; a host that has joined needs no token
+        return parse_token(read_text(args.text("token-file")))
+    return None
+
+
+def _resume(args: Args, supervisor: Supervisor, directory: Path, servers: Sequence[str] = ()) -> bool:
     """Start a host that has joined. Return False if it is locked out and may join again. Raises UserFacingError."""
     try:
         lockout.reject_copy(directory)
@@ -304,6 +319,8 @@ def _resume(args: Args, supervisor: Supervisor, directory: Path) -> bool:
             return False
         raise
     if args.given("token-file"):
+        if args.boolean("rejoin") and (token := _readable_token(args)) is not None:
+            lockout.reject_token_of_other_cluster(token, servers, api.raft.voters().fetch(), config, node)
         note(f"Note: {node.name} has already joined, so the join token was not used")
     _finish(api, supervisor, directory, node)
     return True

@@ -3,28 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import tempfile
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from cli.api.client import Api
 from cli.api.host_defaults import trusted_address
 from cli.api.outage import status_in_outage
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
+from cli.errors import CliError
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
 from node.backend.protocol.consensus_rpcs import ACCEPTING, ServerState
-from node.backend.rpc.join import server_addresses
+from node.backend.protocol.wire import JOIN_HELLO
+from node.backend.rpc.join import Address, authenticated_connection, server_addresses
 from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import holds_server, states_in
-from node.errors import PkiError
+from node.errors import NodeError, PkiError
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.host_tokens import DNS, read_token
 from node.host.join_addresses import read_join_addresses
 from node.host.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from node.host.users import as_owner
 from node.security.tls.contexts import TlsFiles
+from node.security.tls.join_tokens import JoinToken
 from node.server.membership.remembered_members import last_known_servers
 from raftstate.model.values.address import host_port
 
@@ -41,6 +47,16 @@ TOKEN_DELETED = (
     "this host's ACL token no longer exists: it was deleted, or the cluster was rebuilt from an older backup"  # noqa: S105
 )
 PROBE_S = 2.0
+
+
+class TokenOfOtherCluster(CliError):
+    """``-rejoin`` does not take a host out of a cluster that accepts it."""
+
+    def __init__(self, node: str) -> None:
+        super().__init__(
+            f"this join token is for another cluster, but {node} is still a member of its own, so it has not moved. "
+            f"To move it, run on a server of its own cluster: lictor expel {node}. Then repeat this command"
+        )
 
 
 def reject_copy(directory: Path) -> None:
@@ -62,16 +78,50 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
             context = probe_context(files, node.name)
         except PkiError:  # the agent reports that
             return
-    probes = (
-        probe_server("", host_port(*item), context, config.datacenter, PROBE_S)
-        for item in server_addresses(addresses)
-    )
-    states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
+    states = _states_at(addresses, context, config)
     if states == {ServerState.FINDS_EXPIRED}:
         if refusal := _refused_renewal(directory):
             raise LockedOut(f"{EXPIRED}: {refusal}")
     elif states and states.isdisjoint(ACCEPTING):
         raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
+
+
+def reject_token_of_other_cluster(
+    token: JoinToken, given: Sequence[str], own: Sequence[str], config: ClusterConfig, node: NodeConfig
+) -> None:
+    """Raise TokenOfOtherCluster. ``given``: the addresses of ``-join``. ``own``: those of this host's servers.
+
+    A token that this host's servers do not know may only be used up. So another server must know it, or have another
+    node CA.
+    """
+    addresses = list(dict.fromkeys((*given, *token.servers)))
+    if set(addresses) <= set(own) or _is_known_at(own, token):
+        return
+    with as_owner(config.host_directory):
+        context = probe_context(TlsFiles(config.tls_dir), node.name)
+    if _is_known_at(addresses, token) or _states_at(addresses, context, config) == {ServerState.UNTRUSTED}:
+        raise TokenOfOtherCluster(node.name)
+
+
+def _is_known_at(addresses: Iterable[str], token: JoinToken) -> bool:
+    """Whether a server proves that it knows the token. That does not use the token up."""
+
+    async def knows(address: Address) -> bool:
+        with suppress(NodeError):
+            async with authenticated_connection(address, token, JOIN_HELLO, PROBE_S):
+                return True
+        return False
+
+    return any(asyncio.run(knows(address)) for address in server_addresses(addresses))
+
+
+def _states_at(addresses: Iterable[str], context: ssl.SSLContext, config: ClusterConfig) -> set[ServerState]:
+    """Return the states of the servers that respond."""
+    probes = (
+        probe_server("", host_port(*item), context, config.datacenter, PROBE_S)
+        for item in server_addresses(addresses)
+    )
+    return {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
 
 
 def _refused_renewal(directory: Path) -> str:
