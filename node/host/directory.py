@@ -82,6 +82,9 @@ class StateDirectory:
         self.agent_tokens = path / "agent" / "acl-tokens.json"
         self.configured = path / "agent" / "configured.json"
         """What the configuration has registered."""
+        self.proxy_cache = path / "agent" / "cache"
+        self.dns_cache = path / "agent" / "dns-cache"
+        self.leaves = path / "agent" / "leaves"
         self.process_records = path / RECORDS_NAME
         """Unless a supervisor names another directory."""
         self.cluster_file = path / "cluster-file"

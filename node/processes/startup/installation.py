@@ -29,8 +29,14 @@ from node.config.sources import read_cluster_file
 from node.errors import ConfigErrors
 
 if TYPE_CHECKING:
+    from node.backend.protocol.lineage import JoinDigests
     from node.config.consul.agent import Definitions
+    from node.processes.startup.moved_host import PossibleMove
     from node.security.join_port.port import JoinPort
+
+
+class HostMoved(Exception):
+    """A running agent has stopped, because it must start again as a new host of another cluster."""
 
 
 class Installation(ABC):
@@ -42,6 +48,10 @@ class Installation(ABC):
     """The port on which hosts with a shared secret or certificates find each other."""
     is_dev = False
     """Whether the node runs with ``-dev``."""
+    join_digests: JoinDigests | None = None
+    """What a client agent saves when it follows its cluster, once there is no `possible_move`."""
+    possible_move: PossibleMove | None = None
+    """Set if the start could not tell whether this client agent has moved, because no server responded."""
 
     @abstractmethod
     def load(self) -> Configuration:

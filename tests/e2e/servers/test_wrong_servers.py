@@ -106,6 +106,7 @@ async def test_a_host_refuses_empty_servers_until_they_take_it(dc, capsys):
         assert CLIENT in problem["Text"]
         assert "restore" in problem["Remedy"]
         assert "take-hosts" in problem["Remedy"]
+        assert "DATA_DIR/tls" in problem["Remedy"]
     write = dc.request("PUT", "/v1/kv/lost", b"1", node=CLIENT)
     commands = (run(dc, node, *words) for node in (SERVER, CLIENT) for words in (["status", "-check"], ["check"]))
     response, *exit_codes = await asyncio.gather(write, *commands)
