@@ -23,12 +23,12 @@ groups:
         expr: 'lictor_finding{code="node-refuses-cluster", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.node }} reaches <servers>, but their cluster <objection>. {{ $labels.node }} keeps its last state, and its writes fail", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; see docs/tasks/wrong-servers.md"}
+        annotations: {summary: "{{ $labels.node }} reaches <servers>, but their cluster <objection>. {{ $labels.node }} keeps its last state, and its writes fail", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; to move only one host to that cluster, run there: lictor setup join -rejoin -token-file FILE; or with a Consul configuration, delete DATA_DIR/tls and restart its agent; see docs/tasks/wrong-servers.md"}
       - alert: LictorFindingHostsRefuseCluster
         expr: 'lictor_finding{code="hosts-refuse-cluster", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "these hosts refuse this cluster, which lacks their data or was replaced by a recovery: <nodes>. They keep their last state", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; see docs/tasks/wrong-servers.md"}
+        annotations: {summary: "these hosts refuse this cluster, which lacks their data or was replaced by a recovery: <nodes>. They keep their last state", action: "lictor status shows the details; start the right servers with their disks, or restore their backup on a new server: lictor snapshot restore -foreign FILE. To continue with the refused cluster as it is, run on one of its servers: lictor operator raft take-hosts; to move only one host to that cluster, run there: lictor setup join -rejoin -token-file FILE; or with a Consul configuration, delete DATA_DIR/tls and restart its agent; see docs/tasks/wrong-servers.md"}
       - alert: LictorFindingNodeCutOff
         expr: 'lictor_finding{code="node-cut-off", severity="problem"}'
         for: 1m
@@ -724,6 +724,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the proxy of <detail> on {{ $labels.node }} does not follow the cluster: it responds, but applies no new configuration", action: "lictor status shows the details; on {{ $labels.node }}: read the log of that proxy, and restart it"}
+      - alert: LictorFindingProxyLockedOut
+        expr: 'lictor_finding{code="proxy-locked-out", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the proxy of <detail> on {{ $labels.node }} gets no configuration, because the cluster does not accept its ACL token", action: "lictor status shows the details; if the cluster has lost that host's tokens, create a join token, and run on {{ $labels.node }}: lictor setup join -rejoin -token-file FILE; then add its services again. Otherwise, register <detail> with a valid token, and restart its proxy with that token. See docs/tasks/wrong-servers.md"}
       - alert: LictorFindingJobFailing
         expr: 'lictor_finding{code="job-failing", severity="problem"}'
         for: 1m

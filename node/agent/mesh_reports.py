@@ -13,7 +13,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -24,6 +24,7 @@ from node.agent.membership import Membership
 from node.agent.packet_loss import PacketLoss
 from node.agent.process_monitor import ProcessMonitor
 from node.agent.proxy_config.leaf import LeafManager
+from node.agent.streams.health import token_check_id
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend.interface import Backend
@@ -44,7 +45,7 @@ from node.backend.protocol.reports import (
 )
 from node.config.trusted_network import trusts_network
 from node.errors import BadRequest, NodeError, Refused
-from node.host.process_state.status import Condition
+from node.host.process_state.status import LOCKED_OUT, SIDECAR, Condition, ProcessStatus
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
 from proxy.telemetry.failing_targets import FailingTargets
@@ -211,9 +212,19 @@ class MeshReports:
                 *self.processes.report(sidecars),
                 *self._traffic.stuck_proxies(),
                 *self._traffic.deregistered_callers(),
+                *self._locked_out_proxies(),
             ),
             lossy_links=self.packet_loss.report(),
         )
+
+    def _locked_out_proxies(self) -> Iterator[ProcessStatus]:
+        """Yield those whose token is rejected. Their checks say so too, but cannot reach the catalog without it."""
+        for sidecar_id, service in self._local.services.items():
+            proxy = service.row.proxy
+            if proxy is not None and token_check_id(sidecar_id) in self._local.checks:
+                instance = proxy.destination_service_id or sidecar_id
+                conditions = (Condition(LOCKED_OUT, instance),)
+                yield ProcessStatus(SIDECAR + instance, service=proxy.destination_service_name, conditions=conditions)
 
     def _sidecars(self) -> list[SidecarState]:
         states = []

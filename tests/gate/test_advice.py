@@ -54,6 +54,7 @@ IN_OTHER_FILES = {
     Advice("cluster._WAYS_OUT", "snapshot restore"): "tests/e2e/servers/test_wrong_servers.py",
     Advice("cluster._WAYS_OUT", "operator raft take-hosts"): "tests/e2e/servers/test_wrong_servers.py",
     Advice("cluster._WAYS_OUT", "setup join"): "tests/e2e/servers/test_disaster_recovery.py",
+    Advice("processes.PROXY_LOCKED_OUT", "setup join"): "tests/e2e/servers/test_disaster_recovery.py",
     Advice("cluster.TWO_LEADERS", "operator raft take-hosts"): "tests/e2e/servers/test_wrong_servers.py",
     Advice("cluster.AGENT_AWAITED", "setup join"): "tests/e2e/servers/test_disaster_recovery.py",
     Advice("cluster.AGENT_AWAITED", "join"): "tests/e2e/trust/test_agent_encrypt.py",

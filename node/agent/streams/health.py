@@ -36,6 +36,11 @@ def stream_check_id(sidecar_id: str) -> str:
     return f"service:{sidecar_id}"
 
 
+def token_check_id(sidecar_id: str) -> str:
+    """Return the ID of the check that a sidecar has while its ACL token is rejected."""
+    return stream_check_id(sidecar_id) + TOKEN_CHECK_SUFFIX
+
+
 class StreamHealth:
     """Sets the status of the stream checks of this node."""
 
@@ -50,7 +55,7 @@ class StreamHealth:
     def opened(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has opened."""
         self.end_grace(stream_check_id(sidecar_id))
-        self._local.drop_check(_token_check_id(sidecar_id))
+        self._local.drop_check(token_check_id(sidecar_id))
         self._set_finished(sidecar_id, has_finished=False)
         self._set(sidecar_id, PASSING, CONNECTED_OUTPUT)
 
@@ -68,7 +73,7 @@ class StreamHealth:
         if sidecar_id not in self._local.services:
             return
         log.warning("sidecar %s gets no more configuration: %s", sidecar_id, error)
-        check_id = _token_check_id(sidecar_id)
+        check_id = token_check_id(sidecar_id)
         self._local.put_check(CheckDefinition(check_id=check_id, name="Sidecar ACL Token", service_id=sidecar_id))
         self._set_check(check_id, CRITICAL, error, reason)
         self.end_grace(stream_check_id(sidecar_id))
@@ -79,14 +84,14 @@ class StreamHealth:
         """Return whether a sidecar's stream check is critical, and no check names its ACL token."""
         check = self._local.checks.get(stream_check_id(sidecar_id))
         is_critical = check is not None and check.row.status == CRITICAL
-        return is_critical and _token_check_id(sidecar_id) not in self._local.checks
+        return is_critical and token_check_id(sidecar_id) not in self._local.checks
 
     async def await_exit(self, sidecar_id: str, pid: str) -> None:
         """Report when a sidecar whose token was rejected exits. It has no stream, so its process is polled.
 
         Does nothing if the process is not visible to the agent.
         """
-        check = self._local.checks.get(check_id := _token_check_id(sidecar_id))
+        check = self._local.checks.get(check_id := token_check_id(sidecar_id))
         if check is None or not _is_running(pid):
             return
         error = check.row.output
@@ -187,7 +192,7 @@ class StreamHealth:
         self._grace.clear()
 
     def _set(self, sidecar_id: str, status: str, output: str, reason: DownReason = DownReason.UNKNOWN) -> None:
-        if _token_check_id(sidecar_id) not in self._local.checks:
+        if token_check_id(sidecar_id) not in self._local.checks:
             self._set_check(stream_check_id(sidecar_id), status, output, reason)
 
     def _set_check(self, check_id: str, status: str, output: str, reason: DownReason = DownReason.UNKNOWN) -> None:
@@ -205,10 +210,6 @@ def _is_running(pid: str) -> bool:
         return pid.isdecimal() and psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE
     except (psutil.Error, OverflowError):
         return False
-
-
-def _token_check_id(sidecar_id: str) -> str:
-    return stream_check_id(sidecar_id) + TOKEN_CHECK_SUFFIX
 
 
 def _healthy_output(sidecar: ConnectedSidecar) -> str:

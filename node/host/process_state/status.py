@@ -30,6 +30,7 @@ BACKUPS_MISSING = "backups-missing"
 AGENT_STUCK = "agent-stuck"
 PROXY_STUCK = "proxy-stuck"
 DEREGISTERED = "deregistered"
+LOCKED_OUT = "locked-out"
 
 
 class Condition(Wire, frozen=True):

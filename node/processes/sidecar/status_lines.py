@@ -6,6 +6,8 @@ import os
 from collections.abc import Iterator, Mapping
 from itertools import chain
 
+from node.host.process_state.records import RECORDER
+from node.host.process_state.status import LOCKED_OUT
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.ready_line import READY
 from node.processes.sidecar.upstreams import UpstreamSpec
@@ -82,6 +84,8 @@ class StatusLines:
         service_id = self._plan.service_id
         if token_error != self._token_error:
             log_status(_token_line(self._plan, token_error) if token_error else "The ACL token is accepted again")
+            if not self._plan.shared:  # for an agent that has lost this registration, as a wiped server has
+                RECORDER.report(LOCKED_OUT if token_error else "", service_id)
         elif registered and not self._registered:
             log_status(f"{service_id} is registered again, and accepts calls")
         elif self._registered and not registered:

@@ -266,3 +266,28 @@ def test_a_host_rejoins_servers_that_have_another_node_ca(tmp_path):
             assert "web is running as a client agent" in output
             server.stop()
             shutil.rmtree(server.directory)
+
+
+def test_status_fails_until_a_host_that_has_lost_its_tokens_rejoins(tmp_path):
+    with set_up_hosts(tmp_path, "server", "web") as (server, web):
+        server.set_up_server()
+        server.shell("lictor join-token create -services web -max-uses 2 >join.token")
+        web.join(server.home / "join.token")
+        add = f"lictor services add web -sidecar-port {free_ports(1)[0]}"
+        web.shell(add)
+        api = server.api(server.token("management"))
+        for accessor_id, node in api.get("/v1/operator/host-tokens").json().items():
+            if node == "web":
+                api.acl.tokens.delete(accessor_id)
+
+        def status_with(text):
+            return wait_until(lambda: text in (output := server.shell("lictor status || true")) and output)
+
+        locked_out = "the proxy of web on web gets no configuration"
+        assert locked_out not in status_with("no longer receives configuration"), "one finding is enough"
+        for service_id in ("web-sidecar-proxy", "web"):  # as in a cluster that has lost its data
+            api.put("/v1/catalog/deregister", {"Node": "web", "ServiceID": service_id})
+        status_with(locked_out)
+        assert "lictor setup join -rejoin" in server.shell("lictor status -check", status=1)
+        web.shell(f"lictor setup join -rejoin {web.flags} -token-file {server.home}/join.token; {add}")
+        status_with("All is well")

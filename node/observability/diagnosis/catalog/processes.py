@@ -7,7 +7,7 @@ from node.observability.diagnosis.catalog import ANYWHERE, NODE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN, QUORUM_LOST
 from node.observability.diagnosis.catalog.configuration import GATEWAY_NOT_RUNNING
 from node.observability.diagnosis.catalog.instances import GATEWAY_DOWN, SIDECAR_DOWN
-from node.observability.diagnosis.findings import DEGRADED, WARNING, Code, Relation
+from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Code, Relation
 
 PROXY_DOWN = [SIDECAR_DOWN, GATEWAY_DOWN, GATEWAY_NOT_RUNNING]
 """These quote the finding about their process, which is then not listed again."""
@@ -118,6 +118,13 @@ SIDECAR_DEREGISTERED = Code(
     "sidecar-deregistered", "process", WARNING,
     "{detail} on {node} was deregistered, but its sidecar is still running, and forwards its application's calls",
     "on {node}: stop that sidecar, or register {detail} again. A deregistration does not deny an instance's calls",
+)
+PROXY_LOCKED_OUT = Code(
+    "proxy-locked-out", "process", STOPPED,
+    "the proxy of {detail} on {node} gets no configuration, because the cluster does not accept its ACL token",
+    "if the cluster has lost that host's tokens, create a join token, and run on {node}: lictor setup join -rejoin "
+    "-token-file FILE; then add its services again. Otherwise, register {detail} with a valid token, and restart its "
+    "proxy with that token. See docs/tasks/wrong-servers.md",
 )
 BACKUPS_MISSING = Code(
     "backups-missing", "process", WARNING, "all backup files in {detail} on {node} are gone",

@@ -42,13 +42,19 @@ _CONDITION_CODES = {
     reasons.AGENT_STUCK: codes.AGENT_STUCK,
     reasons.PROXY_STUCK: codes.PROXY_STUCK,
     reasons.DEREGISTERED: codes.SIDECAR_DEREGISTERED,
+    reasons.LOCKED_OUT: codes.PROXY_LOCKED_OUT,
 }
 
 
 @rule
 def processes(evidence: Evidence) -> Iterator[Finding]:
     """The processes that keep crashing, that should be running, that cannot work, or that would not start again."""
-    reported = [(row.node, item) for row in evidence.traffic.processes for item in row.process.conditions]
+    reported = [
+        (row.node, item)
+        for row in evidence.traffic.processes
+        for item in row.process.conditions
+        if not _is_in_catalog(evidence, row.node, row.process.service, item)
+    ]
     reported += ((evidence.node, item) for item in evidence.own_conditions)
     yield from filter(None, (described(node, condition) for node, condition in dict.fromkeys(reported)))
     for row in evidence.traffic.processes:
@@ -61,6 +67,13 @@ def processes(evidence: Evidence) -> Iterator[Finding]:
             yield codes.SOCKET_MISSING(path=status.lost_socket, **_about(row.node, status))
         if status.is_running and status.disabled:
             yield codes.UNIT_DISABLED(disabled=status.disabled, **_about(row.node, status))
+
+
+def _is_in_catalog(evidence: Evidence, node: str, service: str, condition: Condition) -> bool:
+    """Whether a health check reports the same, so that the rules for instances do."""
+    if condition.reason != reasons.LOCKED_OUT:
+        return False
+    return any(item.node == node and item.token_error for item in evidence.statuses_of(service))
 
 
 def described(node: str, condition: Condition) -> Finding | None:

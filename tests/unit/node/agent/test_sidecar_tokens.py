@@ -72,6 +72,7 @@ async def test_a_token_error_is_reported_until_the_sidecar_has_a_valid_one(tmp_p
             text = (await ask(node, "GET", path, ROOT))[1]
             assert named in text
             assert secret not in text
+            assert "proxy-locked-out" not in text, "the catalog has the check, so one finding is enough"
         await opened(node, await token_with(node.backend, RULES))
         assert node.agent.local.health("web-sidecar-proxy")[0] == "passing"
 
