@@ -153,7 +153,7 @@ def _duration_s(pace: Pace, case: Case) -> float:
 
 
 def _is_reset_early(case: Case, call: Call, direct: Received, proxied: Received) -> bool:
-    """`Difference.LARGE_EARLY_RESPONSE`: whether a slow caller has got a correct start of a response, and an error."""
+    """`Difference.LARGE_EARLY_RESPONSE`: whether a slow caller got the start of a response, and then an error."""
     is_from_envoy = case.route == "envoy-callee" and case.parses_http and case.client == "h2"
     is_large_and_early = call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
     reads_slowly = bool(case.client_reads.bytes_per_s or case.client_reads.pause_s)
