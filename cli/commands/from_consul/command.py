@@ -27,6 +27,7 @@ from node.api.client.client import DEFAULT_WAIT_S
 from node.api.client.tls_settings import TlsSettings
 from node.api.desired_state.plan import Change
 from node.migration.importing.archive import is_snapshot, read_snapshot
+from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.hidden import HIDDEN_REASON
 from node.migration.importing.importer import Importer, Report, require_lictor
 from node.migration.importing.lost_permissions import Loss
@@ -118,6 +119,8 @@ def run(args: Args) -> int:
     warn_of_routing_differences(result.source.rows)
     for text in changed_meanings(result.source.rows, default_allow=may_allow_by_default(old)):
         note(f"Note: {one_line(text)}")
+    for text in external_check_warnings(result.source.rows):
+        note(f"Warning: {one_line(text)}")
     skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
         print_json(_json(result.changes, skipped, result.losses, applied=not args.boolean("dry-run")))

@@ -20,10 +20,11 @@ from node.migration.clusters import Consul, Lictor
 from node.migration.connection_limit import limit_warnings
 from node.migration.consul_files import as_registered, service_definition
 from node.migration.handover import programs_on_servers
+from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.importer import Importer
 from node.migration.importing.lost_permissions import lost_permissions
 from node.migration.importing.read import read_acls, read_settings, read_unsupported
-from node.migration.importing.rows import KINDS_WITH_IDS, RowKey
+from node.migration.importing.rows import KINDS_WITH_IDS, RowKey, node_row
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.trust import read_roots
@@ -88,6 +89,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     catalog = ConsulCatalog(consul)
     findings.blockers += rehearse(consul, catalog, lictor, acl_policy(config))
     _check_catalog(findings, catalog)
+    findings.differences += _external_checks(catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
     findings.differences += _envoy_losses(consul, catalog, lictor.api)
     for program in programs_on_servers(consul, catalog, lictor):
@@ -95,7 +97,10 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     if status.migration is None:
         findings.blockers += _lictor_blockers(lictor, catalog, catalog.servers() if after_start else ())
     if len(servers.servers) < len(catalog.servers()):
-        findings.differences.append("Lictor's agents fail over only between the servers in -from: name all of them")
+        findings.differences.append(
+            "Lictor's agents fail over only between the servers in -from, and another server may deregister a host "
+            "that has moved: name all of them"
+        )
     return findings
 
 
@@ -162,6 +167,12 @@ def _check_catalog(findings: Findings, catalog: ConsulCatalog) -> None:
                 findings.blockers.append(
                     f"check {check['CheckID']} on {row['Node']}: Lictor lacks its type: replace it"
                 )
+
+
+def _external_checks(catalog: ConsulCatalog) -> list[str]:
+    external = set(catalog.names(Origin.EXTERNAL))
+    rows = [row for row in catalog.rows if row["Node"] in external and not row.get("PeerName")]
+    return external_check_warnings(node_row(row, row["Services"] or (), row["Checks"] or ()) for row in rows)
 
 
 def _service_problem(service: Any, *, has_agent: bool) -> str:

@@ -6,9 +6,10 @@ import msgspec
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
-from node.migration.clusters import Lictor
+from node.migration.clusters import Consul, Lictor
 from node.migration.errors import MigrationError
 from node.migration.importing.write import write_node
+from node.migration.mirror.members import prune_members
 from node.migration.mirror.nodes import (
     Origin,
     as_shared,
@@ -23,8 +24,6 @@ from node.migration.mirror.nodes import (
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import LICTOR_HEALTH, WholeNode, copy_name
 from raftstate.state.commands import MirrorNode
-
-_MEMBER_ALIVE = 1
 
 
 class ConsulCatalog:
@@ -64,8 +63,10 @@ class CatalogMirror:
         self._copied: dict[str, WholeNode] = {}
         """What this process last wrote to Lictor."""
 
-    def run(self, consul: ApiClient, catalog: ConsulCatalog, ours: dict[str, WholeNode]) -> list[str]:
-        """Run one round, and return what could not be copied. Raises UserFacingError."""
+    def run(
+        self, servers: Consul, consul: ApiClient, catalog: ConsulCatalog, ours: dict[str, WholeNode]
+    ) -> list[str]:
+        """Run one round, and return what could not be copied. ``consul`` gets the writes. Raises UserFacingError."""
         problems = []
         shared = shared_servers(ours, catalog.nodes)
         originals = {copy_name(name): as_shared(catalog.nodes[name]) for name in sorted(shared)}
@@ -75,7 +76,7 @@ class CatalogMirror:
             theirs = originals.get(name)
             try:
                 problems += self.copy_to_lictor(name, ours.get(name), theirs, catalog.index)
-                _copy_to_consul(consul, theirs.node.node if theirs else name, ours.get(name), theirs)
+                _copy_to_consul(servers, consul, theirs.node.node if theirs else name, ours.get(name), theirs)
             except Rejected as error:
                 problems.append(f"node {name}: {error}")
         return problems
@@ -101,7 +102,9 @@ def _agent_status(whole: WholeNode | None) -> str:
     return "" if whole is None else whole.status_of(SERF_HEALTH)
 
 
-def _copy_to_consul(consul: ApiClient, name: str, ours: WholeNode | None, theirs: WholeNode | None) -> None:
+def _copy_to_consul(
+    servers: Consul, consul: ApiClient, name: str, ours: WholeNode | None, theirs: WholeNode | None
+) -> None:
     desired = copy_for_consul(ours) if ours is not None and _agent_status(ours) else None
     existing = copy_for_consul(theirs) if theirs is not None and origin_of(theirs) is Origin.COPY else None
     if theirs is not None and _agent_status(theirs) and theirs.status_of(LICTOR_HEALTH):
@@ -110,21 +113,17 @@ def _copy_to_consul(consul: ApiClient, name: str, ours: WholeNode | None, theirs
         if existing is not None:
             remove_copy(consul, name)
         return
-    if existing is None and not (_agent_status(ours) == PASSING and _free_name(consul, name, theirs)):
+    if existing is None and not (_agent_status(ours) == PASSING and _free_name(servers, consul, name, theirs)):
         return
     if existing is None or existing.fields != desired.fields:
         write_node(consul, existing, desired)
 
 
-def _free_name(consul: ApiClient, name: str, theirs: WholeNode | None) -> bool:
+def _free_name(servers: Consul, consul: ApiClient, name: str, theirs: WholeNode | None) -> bool:
     """Remove what remains of a host's Consul agent, one step per round. Return whether the name is free."""
     if theirs is not None and origin_of(theirs) is Origin.EXTERNAL:
         raise Rejected("an external node in Consul has the name of this Lictor host: rename one of them", 409)
-    statuses = {member["Name"]: member["Status"] for member in consul.agent.members().fetch()}
-    if name in statuses:
-        # Consul's leader keeps deregistering the name of a departed member, which would end the copy's sessions.
-        if statuses[name] != _MEMBER_ALIVE:
-            consul.agent.force_leave(name, {"prune": "1"})
+    if prune_members(servers.servers, {name}):
         return False
     if theirs is not None:
         consul.catalog.deregister(name)

@@ -15,6 +15,7 @@ from node.api.client.idle_connections import IdleConnections
 from node.backend.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
+from node.migration.mirror.members import prune_members
 from node.migration.mirror.nodes import Origin, incomplete_copies
 from node.migration.mirror.settings import SettingsMirror
 from proxy.logs.console import one_line
@@ -25,6 +26,7 @@ PAUSE_S = 0.5
 PAUSE_S_MAX = 3.0
 """The pause after a round is as long as the round, within these bounds."""
 HANDOVER_PAUSE_S = 0.05
+PRUNE_PAUSE_S = 5.0
 PROBLEMS_MAX = 5
 STANDBY = "standing by, because another mirror has reported recently"
 
@@ -48,11 +50,24 @@ def run_mirror(consul: Consul, lictor: Lictor, mirror_id: str, on_change: OnChan
     with ThreadPoolExecutor() as pool:
         try:
             parts = [pool.submit(run, part) for part in Part]
+            parts.append(pool.submit(_keep_pruning, consul, lictor, stop))
             wait(parts, return_when=FIRST_COMPLETED)
         finally:
             stop.set()
     for part in parts:
         part.result()
+
+
+def _keep_pruning(consul: Consul, lictor: Lictor, stop: threading.Event) -> None:
+    """Prune the members of moved hosts on servers that were unreachable at the move.
+
+    Waiting for such a server would delay a round, so this has its own thread.
+    """
+    while not stop.wait(PRUNE_PAUSE_S):
+        with suppress(UserFacingError):  # the rounds report it if a cluster is unavailable
+            status = lictor.status()
+            if status.migration is not None and status.migration.phase is Phase.RUNNING and status.lictor_hosts:
+                prune_members(consul.servers, status.report(Part.CATALOG).copied_hosts)
 
 
 class _PartRunner:
@@ -113,4 +128,4 @@ class _PartRunner:
             copied_hosts=catalog.names(Origin.COPY),
             incomplete_hosts=incomplete_copies(ours, catalog.nodes),
         )
-        return self._catalog.run(consul, catalog, ours)
+        return self._catalog.run(self._consul, consul, catalog, ours)

@@ -32,9 +32,22 @@ AGENT_SERVICE = f"{AGENT_UNIT}.service"
 FILES = HostDirectory(DATA_DIR)
 FOLLOWER_UNIT = "lictor-migrate"
 BESIDE_FILE = ETC / "beside-consul.json"
+BESIDE_KEYS = ("https_cert_file", "https_key_file")
+"""The settings of ``[node]`` that a server may get as flags until it takes over from Consul."""
+_BESIDE_SETTINGS = tuple(f"-set=node.{key}=" for key in BESIDE_KEYS)
 
 
 def set_agent_flags(flags: Sequence[str]) -> None:
+    """Give the agent's unit the arguments of a step of the migration. The operator's ``-set=`` flags stay."""
+    settings = [flag for flag in _agent_flags() if flag.startswith("-set=")]
+    _write_agent_flags([*flags, *(flag for flag in settings if not flag.startswith(_BESIDE_SETTINGS))])
+
+
+def _agent_flags() -> list[str]:
+    return shlex.split(_unit_variable("AGENT_OPTIONS"))
+
+
+def _write_agent_flags(flags: Sequence[str]) -> None:
     """Give the agent's unit these arguments, and the trust in the network that this command has."""
     values = {"AGENT_OPTIONS": shlex.join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
     before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
@@ -46,9 +59,9 @@ def set_agent_flags(flags: Sequence[str]) -> None:
 def override_settings(values: Mapping[str, object]) -> None:
     """Change the ``-set`` flags of the agent's unit. A value of None removes one."""
     prefixes = tuple(f"-set={key}=" for key in values)
-    flags = [flag for flag in shlex.split(_unit_variable("AGENT_OPTIONS")) if not flag.startswith(prefixes)]
+    flags = [flag for flag in _agent_flags() if not flag.startswith(prefixes)]
     flags += [f"-set={key}={json.dumps(value)}" for key, value in values.items() if value is not None]
-    set_agent_flags(flags)
+    _write_agent_flags(flags)
 
 
 def inherit_trust() -> None:

@@ -48,7 +48,7 @@ def mirror(consul: Consul, lictor: Lictor) -> list[str]:
     """Start a migration, and return what its first round could not copy."""
     lictor.write(StartMigration(consul.for_agents()))
     status = replace(lictor.status(), is_delegated=True)
-    problems = CatalogMirror(lictor).run(consul.api(), ConsulCatalog(consul.api()), {})
+    problems = CatalogMirror(lictor).run(consul, consul.api(), ConsulCatalog(consul.api()), {})
     return problems + SettingsMirror(lictor).run(consul.api(), status, status.migration)
 
 
@@ -168,3 +168,16 @@ def test_the_settings_that_end_with_envoy_are_named(lictor: Lictor) -> None:
         "proxy-defaults global: Config.envoy_prometheus_bind_addr",
         "proxy-defaults global: AccessLogs.TextFormat",
     ]
+
+
+def test_the_external_checks_that_lictor_will_run_are_named(lictor: Lictor) -> None:
+    probed = {"CheckID": "up", "Name": "up", "Status": "critical", "Definition": {"TCP": "192.0.2.7:5432"}}
+    with recorded_consul("with-mesh") as recorded:
+        for name, meta in (("db", {"external-node": "true"}), ("unmarked", {})):
+            checks = [probed | {"Node": name, "ServiceID": "db-1"}, {"Node": name, "CheckID": "by-hand", "Name": "x"}]
+            node = {"Node": name, "Address": "192.0.2.7", "Meta": meta, "Checks": checks}
+            recorded["/v1/internal/ui/nodes"].append(node | {"Services": [{"ID": "db-1", "Service": "orders"}]})
+        differences = check_migration(Consul([ApiClient(recorded.address)]), lictor).differences
+    named, advice = (text for text in differences if "external check" in text)
+    assert named == "check up of service orders on db: Lictor will run this external check"
+    assert 'external_checks = "off"' in advice

@@ -30,6 +30,7 @@ from node.host.host_tokens import DNS, save_tokens
 from node.host.units import AGENT_UNIT, Systemd, Unit
 from node.host.users import as_owner
 from node.migration.clusters import wait_for
+from node.migration.mirror.members import MEMBER_ALIVE
 from node.migration.units import lictor_units, stand_ins
 from node.migration.units.lictor_units import AGENT_FLAGS, AGENT_SERVICE, CONFIG_DIR, FILES
 from node.migration.units.record import ETC, Record, read_record, save_record
@@ -41,7 +42,6 @@ from raftstate.model.values.address import host_port
 
 HOST_POLICY = "lictor-host"
 _HOST_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
-_MEMBER_ALIVE = 1
 
 
 class ClientUnits:
@@ -134,7 +134,7 @@ class ClientUnits:
 
     def server_ports(self) -> list[ServerPorts]:
         members = self.agent.agent.members().fetch()
-        servers = [row for row in members if row["Tags"].get("role") == "consul" and row["Status"] == _MEMBER_ALIVE]
+        servers = [row for row in members if row["Tags"].get("role") == "consul" and row["Status"] == MEMBER_ALIVE]
         if not servers:
             raise CliError("Consul's agent lists no server: pass a management token with -token-file")
         return [

@@ -24,7 +24,7 @@ from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
 from node.migration.units import connection_hold, lictor_units, shared_token
-from node.migration.units.lictor_units import BESIDE_FILE, FOLLOWER_UNIT
+from node.migration.units.lictor_units import BESIDE_FILE, BESIDE_KEYS, FOLLOWER_UNIT
 from node.migration.units.record import Endpoint, Record, save_record
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.values.address import host_port, split_host_port
@@ -87,7 +87,7 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
 def _beside_flags(host: ConsulHost) -> tuple[str, ...]:
     """The server has no HTTPS port yet, but presents that certificate to Consul when it forwards a request."""
     node = host.translated().tables["node"]
-    keys = ("https_cert_file", "https_key_file") if host.https_file("cert_file") and node.get("https_port") else ()
+    keys = BESIDE_KEYS if host.https_file("cert_file") and node.get("https_port") else ()
     return "-config-file", str(BESIDE_FILE), *(f"-set=node.{key}={node[key]}" for key in keys)
 
 

@@ -47,6 +47,7 @@ class FakeConsul(ApiClient):
         self.nodes = {"consul-1": agent_row("consul-1", "consul")}
         self.bodies: dict[str, Any] = {"/v1/agent/self": {"Config": {"NodeName": "consul-1"}}}
         """By path. Any other is an empty list."""
+        self.servers = [self]
         self.indexes: dict[str, int] = {}
         self.writes: list[tuple[str, Any]] = []
         self.is_running = True

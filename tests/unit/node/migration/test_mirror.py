@@ -9,10 +9,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from node.api.client.errors import Rejected
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
+from node.migration.mirror.members import prune_members
 from node.migration.mirror.tokens import copy_tokens
 from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
@@ -34,7 +36,7 @@ class Catalogs:
     def mirror(self) -> list[tuple[str, Any]]:
         """Run a round, and return its writes to Consul."""
         self.consul.writes = []
-        assert self._mirror.run(self.consul, ConsulCatalog(self.consul), self.lictor.nodes()) == []
+        assert self._mirror.run(self.consul, self.consul, ConsulCatalog(self.consul), self.lictor.nodes()) == []
         return self.consul.writes
 
     def in_lictor(self, node: str) -> tuple[set[str], dict[str, str]] | None:
@@ -93,6 +95,53 @@ def test_a_host_that_moves_to_lictor_and_back_is_copied_again() -> None:
     catalogs.consul.nodes["h1"]["Checks"].append({"Node": "h1", "CheckID": LICTOR_HEALTH, "Status": "critical"})
     assert catalogs.mirror() == [(DEREGISTER, {"Node": "h1", "CheckID": LICTOR_HEALTH})]
     assert catalogs.in_lictor("h1") == ({"web"}, {CONSUL_HEALTH: "passing"})
+
+
+PRUNE = ("/v1/agent/force-leave/h1", None)
+MEMBERS = "/v1/agent/members"
+ALIVE, LEFT = ([{"Name": "h1", "Status": status}] for status in (1, 3))
+
+
+def test_a_moved_host_is_copied_only_once_no_server_lists_its_former_member() -> None:
+    catalogs = Catalogs()
+    down, leader = FakeConsul(), FakeConsul()
+    down.stop()
+    catalogs.consul.servers += [down, leader]
+    catalogs.lictor.log.node("h1")
+    catalogs.consul.bodies[MEMBERS] = LEFT
+    leader.bodies[MEMBERS] = ALIVE
+    assert (catalogs.mirror(), leader.writes) == ([], []), "the agent may still run"
+    leader.bodies[MEMBERS] = LEFT
+    assert (catalogs.mirror(), leader.writes) == ([PRUNE], [PRUNE])
+    catalogs.consul.bodies[MEMBERS] = []
+    assert (catalogs.mirror(), leader.writes) == ([], [PRUNE] * 2)
+    leader.bodies[MEMBERS] = []
+    assert [path for path, _ in catalogs.mirror()] == [REGISTER]
+
+
+def test_a_server_that_was_unreachable_at_a_move_is_pruned_later() -> None:
+    consul, lictor, late = FakeConsul(), FakeLictor(), FakeConsul()
+    consul.servers.append(late)
+    late.bodies[MEMBERS] = [*LEFT, {"Name": "failed-consul-host", "Status": 4}]
+    lictor.hosts = ("h1",)
+    lictor.reports.append(MirrorReport("mirror", Part.CATALOG, copied_hosts=("h1",)))
+    rounds._keep_pruning(consul, lictor, Mock(**{"wait.side_effect": [False, True]}))
+    assert (consul.writes, late.writes) == ([], [PRUNE])
+
+
+def test_a_rejected_prune_is_an_error_unless_gossip_was_first() -> None:
+    server = FakeConsul()
+    server.bodies[MEMBERS] = LEFT
+    server.put = Mock(side_effect=Rejected("Permission denied", 403))
+    with pytest.raises(Rejected):
+        prune_members([server], {"h1"})
+
+    def already_pruned(*request: object, **options: object) -> None:
+        server.bodies[MEMBERS] = []
+        raise Rejected("No node found", 500)
+
+    server.put = already_pruned
+    assert prune_members([server], {"h1"}) == {"h1"}
 
 
 def test_the_failure_and_the_deletions_of_a_lictor_host_reach_consul() -> None:

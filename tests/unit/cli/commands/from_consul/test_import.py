@@ -124,6 +124,22 @@ async def _names_by_id(node: Node) -> list[tuple[str, str]]:
     return sorted((row["ID"], row["Name"]) for row in json.loads(text))
 
 
+async def test_a_dry_run_names_the_external_checks_that_agents_will_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    probed = {"CheckID": "up", "Name": "up", "Definition": {"HTTP": "http://192.0.2.7"}}
+    metas = {"db": {"external-node": "True", "external-probe": "true"}, "unmarked": {"external-probe": "true"}}
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+        for name, meta in metas.items():
+            node = {"Node": name, "Address": "192.0.2.7", "NodeMeta": meta, "Checks": [probed, {"Name": "by-hand"}]}
+            assert (await ask(old, "PUT", "/v1/catalog/register", ROOT, json=node))[0] == 200
+        words = ["import", "-dry-run", "-from", old.url, "-from-token", ROOT, "-http-addr", new.url, "-token", ROOT]
+        assert await asyncio.to_thread(main, words) == 0
+    *named, advice = (line for line in capsys.readouterr().err.splitlines() if "external check" in line)
+    assert [line.split(": ")[1] for line in named] == ["check externalNodeHealth on db", "check up on db"]
+    assert 'external_checks = "off"' in advice
+
+
 async def test_queries_keep_their_ids_when_they_are_renamed_or_swapped(tmp_path: Path) -> None:
     async with guarded(tmp_path) as new:
         await ask(new, "POST", "/v1/query", ROOT, json={"Name": "a", "Service": {"Service": "api"}})

@@ -1,0 +1,56 @@
+"""Removes the former member of a host that has moved to Lictor from the member lists of Consul's servers.
+
+Consul's leader deregisters the node of a departed member every minute, which would end the sessions of the host's
+copy. A server can miss the gossip about a removal, and any server can become the leader. So each is asked itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
+from node.migration.errors import MigrationError
+from raftstate.user_errors import UserFacingError
+
+MEMBER_ALIVE = 1
+
+
+def prune_members(servers: Sequence[ApiClient], names: Collection[str]) -> set[str]:
+    """Remove these members from each server that responds, unless one of the servers sees them alive.
+
+    Return the names that a server still listed. Raises UserFacingError.
+    """
+    lists = _member_lists(servers)
+    listed = {name for name in names if any(name in statuses for statuses in lists.values())}
+    alive = {name for name in listed if any(statuses.get(name) == MEMBER_ALIVE for statuses in lists.values())}
+    for server, statuses in lists.items():
+        for name in sorted((listed - alive) & statuses.keys()):
+            _prune(server, name)
+    return listed
+
+
+def _member_lists(servers: Sequence[ApiClient]) -> dict[ApiClient, dict[str, int]]:
+    """Skip a server that is down, so that it does not keep hosts from moving."""
+    lists = {}
+    problem = ""
+    for server in servers:
+        try:
+            lists[server] = _statuses(server)
+        except UserFacingError as error:
+            problem = str(error)
+    if not lists:
+        raise MigrationError(f"no Consul server lists its members: {problem}")
+    return lists
+
+
+def _statuses(server: ApiClient) -> dict[str, int]:
+    return {member["Name"]: member["Status"] for member in server.copy_with(wait_s=0).agent.members().fetch()}
+
+
+def _prune(server: ApiClient, name: str) -> None:
+    try:
+        server.agent.force_leave(name, {"prune": "1"})
+    except Rejected:
+        if name in _statuses(server):  # otherwise the gossip of another server was first
+            raise
