@@ -75,8 +75,8 @@ the data, so the worker decides by what it sees of Consul (`conclusion`). A canc
 the same entry that resumes forwarding. Later commands of the cancelled attempt are rejected.
 
 Keys and sessions keep their IDs and indexes, and Lictor's index is raised above Consul's, so blocking queries and
-check-and-set continue. TTLs restart. Consul does not reveal how long a lock delay has left, so a delay restarts at 60
-seconds.
+check-and-set continue. The catalog's rows keep Lictor's own indexes, which can be below those of the same rows in
+Consul. TTLs restart. Consul does not reveal how long a lock delay has left, so a delay restarts at 60 seconds.
 
 Nothing can fence a client that writes to Consul's servers directly. The worker watches every server from the snapshot
 until that server stops, and cancels the handover if anything changes. It can miss a write in a server's last instant,

@@ -211,9 +211,10 @@ def _shell_commands(args: Args, timeout_s: float) -> tuple[Api, StatusSource, Pr
 def finish(args: Args) -> None:
     """Stop Consul's servers, and make Lictor the owner of all data. Hosts cannot move back afterwards.
 
-    Run it on one server. Requests for keys and sessions wait meanwhile. Sessions, locks and indexes are kept.
-    Lictor's servers then take over Consul's ports and services, and begin to save backups. If this command is
-    killed, the leader cancels the handover, or completes it if Consul has stopped.
+    Run it on one server. Requests for keys and sessions wait meanwhile. Lictor's servers then restart with Consul's
+    ports and services, and begin to save backups. Sessions and locks are kept if each restart takes up to 60 s, but a
+    session with a TTL on a server's host may expire. If this command is killed, the leader cancels the handover, or
+    completes it if Consul has stopped.
     """
     _outlive_terminal()
     if args.given("from") != args.given("stop-consul"):

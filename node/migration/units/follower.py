@@ -167,6 +167,7 @@ class Follower:
 
     def _restart_with_consuls_ports(self) -> None:
         restart_order.await_turn(own_api(), self._record)
+        restart_order.announce_restart(own_api(), self._record.node)
         note("Restarting Lictor's server")
         systemctl("stop", AGENT_UNIT)
         try:

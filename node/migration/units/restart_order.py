@@ -2,12 +2,15 @@
 
 A server has restarted once it serves the API at the address of its Consul server. An earlier server that does not
 restart is passed over. But no server restarts while the others lack a quorum without it, however long that lasts.
+
+A server announces its restart, so that the leader does not take it for a failure and end its sessions.
 """
 
 from __future__ import annotations
 
 import math
 import time
+from contextlib import suppress
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import AgentDown
@@ -17,6 +20,8 @@ from node.migration.clusters import Lictor
 from node.migration.units.record import Record
 from node.waiting import polls
 from proxy.logs.console import note, one_line
+from raftstate.model.rows.catalog import PASSING
+from raftstate.model.rows.migration import RESTART_CHECK, RESTART_GRACE_S, copy_name
 from raftstate.model.values.address import split_host_port
 from raftstate.user_errors import UserFacingError
 
@@ -51,6 +56,20 @@ def await_turn(own: ApiClient, record: Record) -> None:
         if text != printed:
             note(text)
             printed = text
+
+
+def announce_restart(own: ApiClient, node: str) -> None:
+    """Begin this server's grace period; see `node.server.duties.restart_grace`. Raises UserFacingError."""
+    check = {
+        "CheckID": RESTART_CHECK,
+        "Name": f"Seconds left for the restart of {node}",
+        "Status": PASSING,
+        "Output": str(RESTART_GRACE_S),
+    }
+    with suppress(AgentDown):  # it has already stopped
+        if node in Lictor(own).status().awaited_servers:
+            own.catalog.deregister(copy_name(node), check_id=RESTART_CHECK)  # that of an earlier attempt
+            own.catalog.register({"Node": copy_name(node), "SkipNodeUpdate": True, "Check": check})
 
 
 def _earlier_servers(own: ApiClient, record: Record) -> list[str]:

@@ -15,6 +15,10 @@ TOKEN_VERSION = "ConsulVersion"  # noqa: S105 - a key
 """The key in `Token.document` that marks the copy of a Consul token. Its value changes whenever the token does."""
 COPY_OF_META = "lictor-copy-of"
 """Marks the copy of a Consul server whose host also runs a Lictor server of the same name, which is its value."""
+RESTART_CHECK = "lictor:restart"
+"""On such a copy: Lictor's server is restarting. See `node.server.duties.restart_grace`."""
+RESTART_GRACE_S = 60
+"""How long that server counts as alive without heartbeats."""
 IMPORTED_ID_HEADER = "X-Lictor-Imported-Id"
 """The ID that a new prepared query or ACL object has in Consul. Agents of 0.6.0 and older ignore it."""
 MIRROR_HEADER = "X-Lictor-Mirror"

@@ -14,6 +14,7 @@ from cli.commands.migrate.outage import Outage
 from cli.commands.migrate.units.consul_host import api_of, require_consul, require_package
 from cli.commands.migrate.units.rpc_status import RpcStatus
 from cli.commands.migrate.units.server import PROBE_S, Peer, missing_peers, start_beside
+from cli.commands.migrate.units.sessions import reported_sessions
 from cli.commands.setup.backups import ensure_recovery
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
@@ -29,7 +30,7 @@ from node.migration.units.lictor_units import BESIDE_FILE, FILES, FOLLOWER_UNIT,
 from node.migration.units.record import Record, read_record
 from node.migration.units.restart_order import OVERRIDE, TURN_S_MAX
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
-from raftstate.model.rows.migration import copy_name
+from raftstate.model.rows.migration import RESTART_GRACE_S, copy_name
 
 CLUSTER_WAIT_S = 90.0
 FIRST_COPY_WAIT_S = 600.0
@@ -98,11 +99,13 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     if status.migration is None and not status.is_handed_over:
         raise CliError("no migration is in progress: run lictor migrate start on each server")
     if status.migration is None:
-        _await_takeover()
+        with reported_sessions(own_api, status.awaited_servers):
+            _await_takeover()
     else:
         finishing.require_ready(consul, lictor, status)
         ensure_recovery(own_api(), recovery_file)
-        _hand_over(consul, lictor, record.node, status, timeout_s)
+        with reported_sessions(own_api, status.awaited_servers):
+            _hand_over(consul, lictor, record.node, status, timeout_s)
     echo("The migration is finished. Each server saves an encrypted backup to /var/lib/lictor-backup every hour.")
     _warn_of_shared_token(secret)
     if status.migration is not None and status.migration.root_ids:
@@ -127,7 +130,8 @@ def _hand_over(consul: Consul, lictor: Lictor, node: str, status: MigrationStatu
 
 def _await_takeover() -> None:
     try:
-        wait_for(partial(_awaited_servers, {}), TAKEOVER_WAIT_S)
+        # A server that dies in its restart is seen to be down only after its grace period.
+        wait_for(partial(_awaited_servers, {}), TAKEOVER_WAIT_S + RESTART_GRACE_S)
     except UserFacingError as error:
         raise CliError(f"Lictor owns all data, but {error}. See journalctl -u {FOLLOWER_UNIT} there") from None
 

@@ -21,10 +21,11 @@ from node.server.lineage.stored import Record, storing
 from raftstate.clock import utc_now
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
-from raftstate.model.rows.catalog import AWAITED_OUTPUT, AWAITED_S, Check
+from raftstate.model.rows.catalog import AWAITED_OUTPUT, AWAITED_S, Check, Node
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for
 from raftstate.model.rows.kv import Session
+from raftstate.model.rows.migration import COPY_OF_META, RESTART_CHECK, RESTART_GRACE_S, copy_name
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
 from raftstate.state.hosts import is_banned
@@ -163,6 +164,93 @@ async def test_a_node_that_has_reported_since_the_rebuild_fails_in_seconds() -> 
         await server.lead()
         await asyncio.sleep(NODE_TTL_S + 1)
         assert server.health == "critical"
+
+
+COPY = copy_name("n1")
+
+
+def announce_restart(server: Server, output: str = str(RESTART_GRACE_S)) -> None:
+    server.log.do(c.DeregisterCheck(COPY, RESTART_CHECK))
+    server.log.do(c.RegisterCheck(Check(COPY, RESTART_CHECK, status="passing", output=output)))
+
+
+@asynccontextmanager
+async def after_handover() -> AsyncIterator[Server]:
+    """``n1`` is a server with the session ``s1``, and has yet to take over from the Consul server on its host."""
+    async with leader() as server:
+        server.members = lambda: [SimpleNamespace(id="n1", address="address-of-n1:8310")]
+        server.log.do(c.RegisterNode(Node(COPY, "address-of-n1", meta={COPY_OF_META: "n1"})))
+        server.log.do(c.SessionCreate(Session("s1", "n1")))
+        await server.heartbeats(1)
+        yield server
+
+
+@pytest.mark.parametrize("restart_s", [20, RESTART_GRACE_S])
+@in_virtual_time
+async def test_a_restart_after_a_handover_ends_no_session(restart_s: int) -> None:
+    async with after_handover() as server:
+        announce_restart(server)
+        await server.lead(is_leader=False)
+        await server.lead()
+        await asyncio.sleep(restart_s)
+        server.log.do(c.DeregisterNode(COPY))
+        await asyncio.sleep(2)  # until its first heartbeat
+        await server.heartbeats(3)
+        assert (server.health, list(server.store.sessions.rows)) == ("passing", ["s1"])
+        assert await server.session_ends_after(NODE_TTL_S - 1), "the grace period has ended with the restart"
+
+
+@pytest.mark.parametrize("elections", [0, 1, 2])
+@in_virtual_time
+async def test_a_server_that_dies_in_that_restart_loses_its_sessions_whoever_leads(elections: int) -> None:
+    async with after_handover() as server:
+        announce_restart(server)
+        for _ in range(elections):
+            await asyncio.sleep(25)
+            await server.lead(is_leader=False)
+            await server.lead()
+        await asyncio.sleep(RESTART_GRACE_S - 25 * elections)
+        assert "s1" in server.store.sessions.rows
+        await asyncio.sleep(NODE_TTL_S + 1 + elections)  # the stored count is in whole seconds
+        assert (server.health, list(server.store.sessions.rows)) == ("critical", [])
+
+
+@in_virtual_time
+async def test_a_ttl_counts_during_that_restart() -> None:
+    async with after_handover() as server:
+        announce_restart(server)
+        server.log.do(c.SessionDestroy("s1"))
+        await server.create_session()
+        assert await server.session_ends_after(SESSION_ENDS_S)
+        assert server.health == "passing"
+
+
+@pytest.mark.parametrize("case", ["not announced", "invalid", "interrupted", "another node"])
+@in_virtual_time
+async def test_outside_that_restart_a_node_fails_in_seconds(case: str) -> None:
+    async with after_handover() as server:
+        if case == "invalid":
+            announce_restart(server, "soon")
+        elif case == "interrupted":  # the copy stays, because the host does not take over
+            announce_restart(server, "9999")
+            await server.heartbeats(RESTART_GRACE_S + 2)
+            assert (COPY, RESTART_CHECK) not in server.store.checks.rows
+        elif case == "another node":
+            server.members = lambda: [SimpleNamespace(id="n2", address="address-of-n2:8310")]
+            server.log.node("n2")
+            server.log.do(c.RegisterNode(Node(copy_name("n2"), "address-of-n2", meta={COPY_OF_META: "n2"})))
+            server.log.do(c.RegisterCheck(Check(copy_name("n2"), RESTART_CHECK, status="passing", output="60")))
+            announce_restart(server)
+        assert await server.session_ends_after(NODE_TTL_S - 1)
+
+
+@in_virtual_time
+async def test_a_repeated_restart_gets_the_whole_grace_period() -> None:
+    async with after_handover() as server:
+        announce_restart(server)
+        await server.heartbeats(50)
+        announce_restart(server)
+        assert await server.session_ends_after(RESTART_GRACE_S + NODE_TTL_S)
 
 
 @in_virtual_time
