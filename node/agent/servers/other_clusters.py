@@ -13,10 +13,10 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from node.agent.servers.known_servers import KnownServers
-from node.backend.protocol.lineage import WAYS_OUT, Lineage, Objection, objection
+from node.backend.protocol.lineage import REFUSAL_REMEDY, Lineage, RefusalReason, refusal_reason
 from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
-from node.backend.rpc.visits import offered_lineage, visit
+from node.backend.rpc.lineage_probe import probe_lineage, reported_lineage
 from node.errors import NodeError
 
 log = logging.getLogger("lictor.rpc")
@@ -27,11 +27,11 @@ class Refusal(NamedTuple):
 
     server: str
     lineage: Lineage
-    objection: Objection
+    reason: RefusalReason
 
 
 class OtherClusters:
-    """The visits of one agent. ``dial`` connects to an address without naming a cluster."""
+    """One agent's connections to them. ``dial`` connects to an address without naming a cluster."""
 
     def __init__(self, known: KnownServers, dial: Callable[[str], Awaitable[ClientConnection]]) -> None:
         self._known = known
@@ -43,7 +43,7 @@ class OtherClusters:
     def reason(self) -> str:
         """Return why the agent follows none of them, and what to do; empty if it refuses none."""
         for address, refusal in self.refusals.items():
-            return f"{refusal.server} at {address} belongs to a cluster that {refusal.objection}. {WAYS_OUT}"
+            return f"{refusal.server} at {address} belongs to a cluster that {refusal.reason}. {REFUSAL_REMEDY}"
         return ""
 
     async def find_successor(self, addresses: list[str], *, is_own_running: bool) -> HeartbeatReply | None:
@@ -56,8 +56,8 @@ class OtherClusters:
             if response is None:
                 continue
             server, reply = response
-            lineage = offered_lineage(reply)
-            reason = objection(self._known.belonging, lineage, is_own_running=is_own_running)
+            lineage = reported_lineage(reply)
+            reason = refusal_reason(self._known.lineage, lineage, is_own_running=is_own_running)
             if reason is None:
                 self.close()
                 return reply
@@ -69,7 +69,7 @@ class OtherClusters:
         return None
 
     def close(self) -> None:
-        """End the visits."""
+        """Close the connections."""
         self.refusals = {}
         while self._connections:
             self._connections.popitem()[1].close()
@@ -82,7 +82,7 @@ class OtherClusters:
             if connection is None or connection.closed:
                 connection = await self._dial(address)
                 self._connections[address] = connection
-            reply = await visit(connection, refusal.lineage if refusal is not None else ())
+            reply = await probe_lineage(connection, refusal.lineage if refusal is not None else ())
             return (connection.peer.node, reply) if reply.known_leader else None
         if connection is not None:
             connection.abort()

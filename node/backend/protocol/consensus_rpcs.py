@@ -107,7 +107,7 @@ class ProbedServer(Wire, frozen=True):
     is_port_closed: bool = False
     """Whether its host has refused the connection. Mere silence may also be a pause or a partition."""
     objection: str = ""
-    """Why the node does not follow this server's cluster; see `node.backend.protocol.lineage.Objection`."""
+    """Why the node does not follow this server's cluster; see `node.backend.protocol.lineage.RefusalReason`."""
 
 
 class Renewal(Wire, frozen=True):

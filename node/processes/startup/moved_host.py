@@ -58,7 +58,7 @@ def digests_of(encrypt: str, retry_join: Iterable[str]) -> JoinDigests:
 def have_both_changed(config: ClusterConfig, node: NodeConfig, current: JoinDigests) -> bool:
     """Whether both settings differ from those with which the agent last followed its cluster. Blocks on disk I/O."""
     lineage_file = TlsFiles(config.tls_dir).lineage(_name_in_certificate(node))
-    last = KnownServers({}, None, lineage_file).belonging.join_digests
+    last = KnownServers({}, None, lineage_file).lineage.join_digests
     return last is not None and last.encrypt != current.encrypt and last.retry_join != current.retry_join
 
 

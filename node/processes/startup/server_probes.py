@@ -37,13 +37,13 @@ class ServerProbes:
         node: NodeConfig,
         backend: Backend,
         strays: Callable[[], Sequence[StrayServer]],
-        objections: Callable[[], Mapping[str, str]],
+        refusal_reasons: Callable[[], Mapping[str, str]],
     ) -> None:
         """``strays`` returns the servers that this node knows to belong to another cluster.
 
-        ``objections`` returns why a client agent does not follow some servers, by address.
+        ``refusal_reasons`` returns why a client agent does not follow some servers, by address.
         """
-        self._objections = objections
+        self._refusal_reasons = refusal_reasons
         self._strays = strays
         self._config = config
         self._node = node
@@ -80,7 +80,7 @@ class ServerProbes:
         except NodeError:
             return ()
         addresses = {row["Node"]: row["Address"] for row in known["Servers"]}
-        unknown = self._objections().keys() - addresses.values()  # as from retry_join
+        unknown = self._refusal_reasons().keys() - addresses.values()  # as from retry_join
         return await self._probe(addresses | {address: address for address in unknown})
 
     async def _probe(self, addresses: Mapping[str, str]) -> Sequence[ProbedServer]:
@@ -92,10 +92,12 @@ class ServerProbes:
         probes = (probe_server(name, address, context, config.datacenter) for name, address in addresses.items())
         servers = sorted(await asyncio.gather(*probes), key=lambda server: server.node)
         foreign = {stray.address for stray in self._strays()}
-        objections = self._objections()
+        refusal_reasons = self._refusal_reasons()
         return [
             replace(
-                server, in_other_cluster=server.address in foreign, objection=str(objections.get(server.address, ""))
+                server,
+                in_other_cluster=server.address in foreign,
+                objection=str(refusal_reasons.get(server.address, "")),
             )
             for server in servers
         ]

@@ -17,7 +17,7 @@ from node.backend.protocol.lineage import Lineage, after_recovery, after_taking_
 from node.backend.protocol.operator_rpcs import TakeHosts
 from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
-from node.backend.rpc.visits import offered_lineage, visit
+from node.backend.rpc.lineage_probe import probe_lineage, reported_lineage
 from node.backend.selection.server_names import SERVER_SERVICE
 from node.errors import NodeError, NoLeader, UntrustedServer
 from node.server.lineage.stored import Record, lineage_of, record_in, storing
@@ -68,7 +68,7 @@ class Recoveries:
         self._wake = asyncio.Event()
         self._untrusted: set[str] = set()
         """Addresses with a server of another node CA, which would log each further attempt."""
-        self.rival: StrayServer | None = None
+        self.second_leader: StrayServer | None = None
         """A replaced server that has a leader again, as of the leader's last round."""
         replica.on_leader(lambda leader: self._wake.set())
 
@@ -82,7 +82,7 @@ class Recoveries:
         return replace(record_in(self._store), lineage=lineage_of(self._store, self._replica.cluster_id))
 
     async def run(self) -> None:
-        """While this server leads, store a missing lineage, and look for a `rival`. Runs forever."""
+        """While this server leads, store a missing lineage, and look for a `second_leader`. Runs forever."""
         for _ in rounds():
             self._wake.clear()
             try:
@@ -91,7 +91,7 @@ class Recoveries:
                 log.debug("leader: cannot store the lineage yet: %s", error)
                 wait_s = RETRY_S
             if wait_s is None:
-                self.rival = None
+                self.second_leader = None
             await wait_for_event(self._wake, wait_s)
 
     async def after_restore(self, before: Record, backup: RecoveredState) -> str:
@@ -127,7 +127,7 @@ class Recoveries:
         former_servers = self._without_members(record.former_servers)
         if not former_servers or time.time() > record.recovered_at + WATCH_S:
             return None
-        self.rival = await self._running_original(RecoveredState(record.lineage[:-1], former_servers))
+        self.second_leader = await self._running_original(RecoveredState(record.lineage[:-1], former_servers))
         return WATCH_INTERVAL_S
 
     async def _record_recovery(self, before: Record, state: RecoveredState) -> str:
@@ -165,14 +165,14 @@ class Recoveries:
 
     def _is_original(self, reply: HeartbeatReply, recovered: Lineage) -> bool:
         is_other = reply.cluster_id != self._replica.cluster_id
-        return is_other and reply.known_leader and may_continue(offered_lineage(reply), recovered)
+        return is_other and reply.known_leader and may_continue(reported_lineage(reply), recovered)
 
     async def _ask(self, address: str) -> HeartbeatReply | None:
         if address in self._untrusted:
             return None
         try:
             with closing(await self._dial(address)) as connection:
-                return await visit(connection)
+                return await probe_lineage(connection)
         except UntrustedServer:
             self._untrusted.add(address)
             return None

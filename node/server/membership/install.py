@@ -69,6 +69,8 @@ async def _report_consensus(core: ServerCore, request: GetConsensus) -> Consensu
     addresses = {names.get(item.id, item.id): item.address for item in status.members if item.id in ids}
     report = await core.consensus.monitor.report(request)
     strays = report.strays
-    if (rival := core.recoveries.rival) is not None and not any(server.is_leader for server in strays):
-        strays = (*(server for server in strays if server.address != rival.address), rival)
+    if (second_leader := core.recoveries.second_leader) is not None and not any(
+        server.is_leader for server in strays
+    ):
+        strays = (*(server for server in strays if server.address != second_leader.address), second_leader)
     return replace(report, unreachable=addresses, strays=strays)

@@ -48,7 +48,7 @@ def disk(dc, name=SERVER):
 
 async def deny(dc):
     await dc.put(DENY, {"Action": "deny"})
-    await eventually(lambda: link(dc).known.belonging.is_guarded)
+    await eventually(lambda: link(dc).known.lineage.is_guarded)
 
 
 async def wipe(dc):
@@ -152,7 +152,7 @@ async def test_a_host_that_joins_refused_servers_follows_the_real_ones(tmp_path)
     async with federation(tmp_path, datacenters=1, clients=2) as made:
         dc = made["dc1"]
         await dc.put(DENY, {"Action": "deny"})
-        await eventually(lambda: dc.nodes["client-2"].member.link.known.belonging.is_guarded)
+        await eventually(lambda: dc.nodes["client-2"].member.link.known.lineage.is_guarded)
         await dc.stop(CLIENT)
         discard(disk(dc, CLIENT))
         (dc.config.tls_dir / f"{CLIENT}-lineage.json").unlink(missing_ok=True)
@@ -186,7 +186,7 @@ async def test_a_host_does_not_return_to_an_abandoned_majority(tmp_path, monkeyp
         await dc.start(SERVER)
         await follows(dc)
         await start_old_servers(dc, "server-2", "server-3")
-        await eventually(lambda: dc.servers[SERVER].core.recoveries.rival)
+        await eventually(lambda: dc.servers[SERVER].core.recoveries.second_leader)
         await until_finding(dc, SERVER, "two-leaders")
         await dc.stop(SERVER)
         assert "was replaced by a recovery" in (await until_finding(dc, CLIENT, "node-refuses-cluster"))["Text"]

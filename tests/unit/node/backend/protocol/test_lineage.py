@@ -8,36 +8,36 @@ from itertools import count
 import pytest
 
 from node.backend.protocol.lineage import (
-    ANY,
     NAMES_MAX,
-    Belonging,
-    Objection,
+    UNKNOWN_ANCESTOR,
+    KnownLineage,
+    RefusalReason,
     after_following,
     after_recovery,
     after_taking_hosts,
     ancestor_ids,
     may_continue,
-    objection,
     of_state,
+    refusal_reason,
 )
 
-REPLACED, UNRELATED = Objection.REPLACED, Objection.UNRELATED
+REPLACED, UNRELATED = RefusalReason.REPLACED, RefusalReason.UNRELATED
 
 
 def lineage(text):
-    """``*`` is `ANY`."""
-    return tuple(ANY if name == "*" else name for name in text.split())
+    """``*`` is `UNKNOWN_ANCESTOR`."""
+    return tuple(UNKNOWN_ANCESTOR if name == "*" else name for name in text.split())
 
 
 def host(*followed, is_guarded=True):
-    own = Belonging()
+    own = KnownLineage()
     for text in followed:
         own = after_following(own, lineage(text), is_guarded=is_guarded)
     return own
 
 
 @pytest.mark.parametrize(
-    ("followed", "offered", "expected"),
+    ("followed", "reported", "expected"),
     [
         pytest.param([], "a", None, id="a new host"),
         pytest.param(["a"], "e", UNRELATED, id="empty servers"),
@@ -56,25 +56,25 @@ def host(*followed, is_guarded=True):
         pytest.param(["a", "a b", "a * a/1"], "a * a/1 b", None, id="the same forced recovery again"),
     ],
 )
-def test_a_guarded_host(followed, offered, expected):
-    assert objection(host(*followed), lineage(offered)) == expected
+def test_a_guarded_host(followed, reported, expected):
+    assert refusal_reason(host(*followed), lineage(reported)) == expected
 
 
 def test_a_host_without_acls_or_a_mesh_follows_a_wipe_and_its_undoing_but_not_a_replaced_cluster():
-    assert objection(host("a", is_guarded=False), ("e",)) is None
-    assert objection(host("a", "e", is_guarded=False), ("a",)) is None
-    assert objection(host("a", "a b", is_guarded=False), ("a",)) == REPLACED
+    assert refusal_reason(host("a", is_guarded=False), ("e",)) is None
+    assert refusal_reason(host("a", "e", is_guarded=False), ("a",)) is None
+    assert refusal_reason(host("a", "a b", is_guarded=False), ("a",)) == REPLACED
 
 
-@pytest.mark.parametrize(("offered", "is_guarded"), [("a", True), ("a b", True), ("e * e/1", False)])
-def test_a_host_stays_guarded_while_it_has_the_same_state(offered, is_guarded):
-    assert after_following(host("a"), lineage(offered), is_guarded=False).is_guarded == is_guarded
+@pytest.mark.parametrize(("reported", "is_guarded"), [("a", True), ("a b", True), ("e * e/1", False)])
+def test_a_host_stays_guarded_while_it_has_the_same_state(reported, is_guarded):
+    assert after_following(host("a"), lineage(reported), is_guarded=False).is_guarded == is_guarded
 
 
-@pytest.mark.parametrize(("offered", "is_followed"), [("a b", True), ("e", False), ("* b", False), ("z c", False)])
-def test_a_running_server_is_left_only_for_its_successor(offered, is_followed):
+@pytest.mark.parametrize(("reported", "is_followed"), [("a b", True), ("e", False), ("* b", False), ("z c", False)])
+def test_a_running_server_is_left_only_for_its_successor(reported, is_followed):
     own = host("z a", is_guarded=False)
-    assert (objection(own, lineage(offered), is_own_running=True) is None) == is_followed
+    assert (refusal_reason(own, lineage(reported), is_own_running=True) is None) == is_followed
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_a_host_follows_every_recovery_and_never_returns(seed):
     rng = random.Random(seed)
     ids = map(str, count())
     current = (next(ids),)
-    own = after_following(Belonging(), current, is_guarded=True)
+    own = after_following(KnownLineage(), current, is_guarded=True)
     left = []
     for step in range(NAMES_MAX // 2 - 1):
         left.append(current)
@@ -127,15 +127,15 @@ def test_a_host_follows_every_recovery_and_never_returns(seed):
             after_recovery(current, backup, str(step)),
             after_taking_hosts(rng.choice([backup, (next(ids),)]), str(step)),
         ])  # fmt: skip
-        assert objection(own, current) is None
+        assert refusal_reason(own, current) is None
         own = after_following(own, current, is_guarded=True)
         others = [old for old in left if old[-1].partition("/")[0] != own.cluster_id]
-        assert {objection(own, old) for old in others} <= {REPLACED}
+        assert {refusal_reason(own, old) for old in others} <= {REPLACED}
 
 
 def test_repeated_commands_do_not_grow_a_lineage_without_bound():
     current = ("a",)
-    own = Belonging()
+    own = KnownLineage()
     for step in range(200):
         current = after_taking_hosts(current, str(step))
         own = after_following(own, current, is_guarded=True)

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from node.backend.protocol.lineage import ANY, Lineage
+from node.backend.protocol.lineage import UNKNOWN_ANCESTOR, Lineage
 from node.backend.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.backend.rpc.client import ClientConnection
 
-VISITOR = "visitor"
+PROBE_NODE_ID = "visitor"
 """The node ID in a heartbeat that only asks for a cluster's lineage. No server counts it as a sign of life."""
 TIMEOUT_S = 2.0
 
 
-async def visit(connection: ClientConnection, refused: Lineage = ()) -> HeartbeatReply:
+async def probe_lineage(connection: ClientConnection, refused: Lineage = ()) -> HeartbeatReply:
     """Return what the server would tell its own agents. ``refused``: see `Heartbeat`. Raises NodeError."""
-    request = encode(Heartbeat(node_id=VISITOR, refused=refused))
+    request = encode(Heartbeat(node_id=PROBE_NODE_ID, refused=refused))
     return decode(await connection.call(HEARTBEAT, request, TIMEOUT_S), HeartbeatReply)
 
 
-def offered_lineage(reply: HeartbeatReply) -> Lineage:
+def reported_lineage(reply: HeartbeatReply) -> Lineage:
     """Return a server's lineage. A cluster that reports none may have been recovered from any other."""
-    return reply.lineage or (ANY, reply.cluster_id)
+    return reply.lineage or (UNKNOWN_ANCESTOR, reply.cluster_id)
