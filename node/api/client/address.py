@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import urllib.parse
+from contextlib import suppress
 from typing import NamedTuple
 
 from node.api.client.tls_settings import TlsSettings
@@ -15,6 +16,10 @@ DEFAULT_ADDRESS = "127.0.0.1:8500"
 # Default ports for an address that is not a URL and has no port.
 HTTP_PORT = 8500
 HTTPS_PORT = 8501
+
+LOOKUP_WAIT_S = 0.5
+_LAST_IPS: dict[str, str] = {}
+"""By host: the address of the last connection."""
 
 
 class AgentAddress(NamedTuple):
@@ -107,7 +112,7 @@ class AgentAddress(NamedTuple):
             return context.wrap_socket(sock, server_hostname=tls.server_name or self.host)
 
     def _connect_tcp(self, timeout_s: float) -> socket.socket:
-        sock = socket.create_connection((self.host, self.port), timeout_s)
+        sock = _connect_to_host(self.host, self.port, timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
 
@@ -116,6 +121,30 @@ def _invalid_address(text: str, reason: str) -> UsageError:
     return UsageError(
         f"invalid agent address {text!r} ({reason}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
     )
+
+
+def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
+    """While DNS is slow, connect to the host's last address. A proxy could otherwise neither deregister nor stop."""
+    last_ip = _LAST_IPS.get(host, host)
+    target = last_ip if last_ip == host or _lookup_hangs(host) else host
+    sock = socket.create_connection((target, port), timeout_s)
+    with suppress(OSError):  # it may be reset already, which the request reports
+        _LAST_IPS[host] = sock.getpeername()[0]
+    return sock
+
+
+def _lookup_hangs(host: str) -> bool:
+    """Commands cannot afford to import asyncio, and with it `raftstate.lookups`."""
+    import threading
+
+    def look_up() -> None:
+        with suppress(OSError):
+            socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+
+    thread = threading.Thread(target=look_up, name="lookup", daemon=True)
+    thread.start()
+    thread.join(LOOKUP_WAIT_S)
+    return thread.is_alive()
 
 
 def _connect_unix(path: str, timeout_s: float) -> socket.socket:

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from node.api.client.address import AgentAddress
+from node.api.client.tls_settings import TlsSettings
 from proxy.http_client.client import HttpClient
 from proxy.http_client.errors import NotSent
 from proxy.http_client.policy import Policy
@@ -114,6 +116,27 @@ async def test_a_link_local_address_keeps_its_zone() -> None:
 async def test_invalid_input_raises_an_os_error(host: str, port: int) -> None:
     with pytest.raises(OSError, match="is not a valid"):
         await resolve(host, port)
+
+
+def test_the_blocking_client_uses_the_last_address_while_a_lookup_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = socket.getaddrinfo
+    responds = threading.Event()
+
+    def getaddrinfo(host: str, *args: Any, **options: Any) -> list[Any]:
+        if host == "agent.example" and not responds.wait(PATIENCE_S):
+            raise socket.gaierror
+        return real("127.0.0.1", *args, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("node.api.client.address.LOOKUP_WAIT_S", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = AgentAddress("http", "agent.example", server.getsockname()[1])
+        responds.set()
+        address.connect(TlsSettings(), PATIENCE_S).close()
+        responds.clear()
+        with address.connect(TlsSettings(), PATIENCE_S) as connection:
+            assert connection.getpeername() == server.getsockname()
+        responds.set()
 
 
 def test_a_process_exits_while_a_lookup_hangs() -> None:
