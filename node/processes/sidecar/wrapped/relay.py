@@ -32,7 +32,8 @@ A shell ignores SIGINT for every background job, and scripts stop their sidecars
 """
 WITNESS_TIMEOUT_S = 5.0
 _STOP = 0
-"""An event that is no signal's number."""
+_EXITED = 255
+"""Events that are no signal's number."""
 _PYTHON = "/proc/self/exe" if os.path.exists("/proc/self/exe") else sys.executable
 _WITNESS = (_PYTHON, "-I", "-S", "-", "signal-witness")
 """It names neither Lictor nor Python, so that ``pkill`` of this process does not look like a signal to the group."""
@@ -130,7 +131,7 @@ class RelayedProcess:
         self, command: Sequence[str], env: dict[str, str], stdin: int | None, *, owns_daemons: bool = False
     ) -> None:
         self.received: set[int] = set()
-        """The signals that have arrived."""
+        """The signals that have arrived, even just after the command's exit."""
         with ExitStack() as cleanup:
             self._relay = SignalRelay()
             cleanup.callback(self._relay.close)
@@ -139,7 +140,9 @@ class RelayedProcess:
             self._wakeup.setblocking(False)
             cleanup.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._wakeup.fileno()))
             for number in RELAYED_SIGNALS:
-                cleanup.callback(signal.signal, number, signal.signal(number, lambda number, frame: None))
+                cleanup.callback(
+                    signal.signal, number, signal.signal(number, lambda number, frame: self.received.add(number))
+                )
             own_tree = adopt_orphans() if owns_daemons else None
             self.process = subprocess.Popen(
                 command,
@@ -169,11 +172,14 @@ class RelayedProcess:
         def communicate() -> None:
             with self._wakeup.dup() as wakeup:
                 self.process.communicate(stdin)
-                wakeup.shutdown(socket.SHUT_WR)
+                try:
+                    wakeup.send(bytes([_EXITED]))
+                except BlockingIOError:  # only as a last resort, because Python then reports each further signal
+                    wakeup.shutdown(socket.SHUT_WR)
 
         with self._cleanup:
             threading.Thread(target=communicate, daemon=True).start()
-            while event := self._events.recv(1):
+            while (event := self._events.recv(1)) and event[0] != _EXITED:
                 if event[0] == _STOP:
                     self.tree.end()
                 else:
