@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from raftstate.clock import boot_clock
+
 if TYPE_CHECKING:
     from cli.commands.agent.watches import Watchers
     from node.processes.startup.installation import Installation
@@ -18,6 +20,7 @@ class Watching:
     def __init__(self, installation: Installation) -> None:
         self._installation = installation
         self._watchers: Watchers | None = None
+        self._started_at = boot_clock()
 
     def update(self) -> None:
         """Log the configuration's warnings, and replace the running watches with its own."""
@@ -32,5 +35,7 @@ class Watching:
             log.warning("configuration: %s", warning)
         if self._watchers is None:
             local = self._installation.local
-            self._watchers = Watchers(local_api_address(local.node), logs_output=local.cluster.log.json)
+            self._watchers = Watchers(
+                local_api_address(local.node), self._started_at, logs_output=local.cluster.log.json
+            )
         self._watchers.replace(parse_watches(definitions))

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from cli.api.client import QUERY_FLAGS, Api
 from cli.api.own_agent import flag_values, needs_own_agent
+from cli.commands.kv.handler_input import encode_state, with_sessions
 from cli.commands.kv.lock import program
+from cli.commands.kv.new_events import NewEvents
 from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool
 from cli.terminal.output import note, print_json
@@ -22,12 +23,15 @@ from node.api.client.errors import ApiError
 from node.api.client.subject import Read
 from node.processes.sidecar.wrapped.relay import RelayedProcess, survive_app_signals
 from raftstate.backoff import Backoff
+from raftstate.clock import boot_clock
+from raftstate.model.values.event_index import index_of_events
 
 WAIT_S = 50.0
 """The wait time of each blocking query. Many proxies end an idle request after 60 s."""
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
 _UNKNOWN = object()
+_KV_PATH = "/v1/kv/"
 _ENDING_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
 _Run = Callable[[Sequence[str], dict[str, str], bytes], int]
 
@@ -40,10 +44,14 @@ commands = Commands()
 _TYPES: dict[str, tuple[Callable[[Args], Read[object]], tuple[str, ...], tuple[str, ...]]] = {
     "key": (lambda args: ROUTES.kv.entries(args.text("key"), verbatim=True), ("key",), ()),
     "keyprefix": (lambda args: ROUTES.kv.entries(args.text("prefix"), recurse=True, verbatim=True), ("prefix",), ()),
-    "services": (lambda args: ROUTES.catalog.services(), (), ()),
-    "nodes": (lambda args: ROUTES.catalog.nodes(), (), ()),
-    "service": (lambda args: ROUTES.health.service(args.text("service")), ("service",), ("tag", "passingonly")),
-    "checks": (lambda args: ROUTES.health.checks(args.text("state", "any")), (), ("service", "state")),
+    "services": (lambda args: ROUTES.catalog.services(), (), ("filter",)),
+    "nodes": (lambda args: ROUTES.catalog.nodes(), (), ("filter",)),
+    "service": (
+        lambda args: ROUTES.health.service(args.text("service")),
+        ("service",),
+        ("tag", "passingonly", "filter"),
+    ),
+    "checks": (lambda args: ROUTES.health.checks(args.text("state", "any")), (), ("service", "state", "filter")),
     "event": (lambda args: ROUTES.events.recent(), (), ("name",)),
     "connect_roots": (lambda args: ROUTES.agent.roots(), (), ()),
     "connect_leaf": (lambda args: ROUTES.agent.leaf(args.text("service")), ("service",), ()),
@@ -78,8 +86,9 @@ def build_query(args: Args, dash: str) -> Query:
     else:
         read = read_of(args)
     params = [("tag", tag) for tag in args.texts("tag")]
-    params += [("name", args.text("name"))] if args.text("name") else []
+    params += [(flag, args.text(flag)) for flag in ("name", "filter") if args.text(flag)]
     params += [("passing", "1")] if args.boolean("passingonly") else []
+    params += [("for-watch", "")] if kind == "event" else []
     return read.path, params + read.params
 
 
@@ -121,6 +130,8 @@ def watch_changes(
             continue
         backoff.reset()
         state = response.json() if response.status == 200 else None
+        if state is not None and path.startswith(_KV_PATH):
+            state = with_sessions(state)
         if single and state is not None:
             state = state[0]
         content_hash = response.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
@@ -131,6 +142,13 @@ def watch_changes(
             yield new_index, state
         elif not new_index and not content_hash:
             time.sleep(RETRY_S)  # an endpoint without an index does not block
+
+
+def _only_new_events(changes: Iterable[tuple[int, Any]], position: NewEvents) -> Iterator[tuple[int, Any]]:
+    """Turn the changes of the list of events into the (index, state) of each run of a handler."""
+    for _, listed in changes:
+        if (events := position.take(listed or (), boot_clock())) is not None:
+            yield index_of_events([event["ID"] for event in events]), events
 
 
 def _run_plain(command: Sequence[str], variables: dict[str, str], stdin: bytes) -> int:
@@ -152,7 +170,7 @@ def run_handler(command: Sequence[str], index: int, state: Any, run: _Run = _run
     """Run the program with the state as JSON on its stdin. Raises UserFacingError when it fails."""
     variables = {**os.environ, "CONSUL_INDEX": str(index), "LICTOR_INDEX": str(index)}
     try:
-        code = run(command, variables, json.dumps(state).encode() + b"\n")
+        code = run(command, variables, encode_state(state))
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     if code:
@@ -175,6 +193,7 @@ def run_handler(command: Sequence[str], index: int, state: Any, run: _Run = _run
     ),
     Flag("state", "for -type checks: only checks with this status (default any)", "STATUS"),
     Flag("name", "for -type event: only events with this name", "NAME"),
+    Flag("filter", "for -type services, nodes, service and checks: only the rows that match", "EXPRESSION"),
     Flag("shell", "run CMD in a shell (default: only if it is one string with spaces)", switch=True),
     ALWAYS_JSON,
     *QUERY_FLAGS,
@@ -186,7 +205,8 @@ def run_handler(command: Sequence[str], index: int, state: Any, run: _Run = _run
 def watch(args: Args) -> None:
     """Print the current state, or run CMD with the state now and after each change.
 
-    CMD gets the state as JSON on stdin, and its index as LICTOR_INDEX and CONSUL_INDEX.
+    CMD gets the state as JSON on stdin, and its index as LICTOR_INDEX and CONSUL_INDEX. With -type event, CMD gets
+    the list of recent events first, and then only new events.
     """
     try:
         query = build_query(args, dash="-")
@@ -195,7 +215,10 @@ def watch(args: Args) -> None:
     command = program(args)
     if command:
         survive_app_signals()
-    for index, state in watch_changes(Api.of(args), query, single=args.text("type") == "key"):
+    changes = watch_changes(Api.of(args), query, single=args.text("type") == "key")
+    if args.text("type") == "event":
+        changes = _only_new_events(changes, NewEvents(boot_clock(), begins_with_list=True))
+    for index, state in changes:
         if not command:
             print_json(state)
             break

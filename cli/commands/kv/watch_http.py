@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from urllib.parse import urlsplit
 
 from yarl import URL
 
+from cli.commands.kv.handler_input import encode_state
 from cli.errors import CliError, UsageError
 from proxy.http_client.client import HttpClient
 from proxy.http_client.errors import (
@@ -41,7 +41,7 @@ class HttpHandler:
         """Send the request. Raises UserFacingError unless the response is 2xx."""
         label = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
         try:
-            status = asyncio.run(self._send(index, json.dumps(state).encode() + b"\n"))
+            status = asyncio.run(self._send(index, encode_state(state)))
         except InvalidRequest:
             raise CliError(
                 f"{label}: its method, path or header contains a character that is not valid in HTTP"

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+import time
 
 from node.security.tls.renewal import CertificateRenewal
 from node.security.tls.wrong_datacenter import WrongDatacenter
+from raftstate.clock import boot_clock
 
 log = logging.getLogger("lictor.node")
 
@@ -28,6 +30,12 @@ class HostClock:
         self._reported_s = 0.0
         """The offset in the warning, which is rewritten only after a jump."""
         self._names_servers = False
+        self._servers_at_boot_s: float | None = None
+        """The servers' time minus `boot_clock`, which a jump of this host's clock does not change."""
+
+    def servers_time_s(self) -> float:
+        """Return the servers' median time; this host's own until the first comparison."""
+        return time.time() if self._servers_at_boot_s is None else self._servers_at_boot_s + boot_clock()
 
     def compare(self, server_s: float, sent_s: float, received_s: float, jump_s: float = 0.0) -> None:
         """Record the servers' median time, from a call that started and finished at these local times.
@@ -36,6 +44,7 @@ class HostClock:
         which side is wrong.
         """
         offset_s = (sent_s + received_s) / 2 - server_s
+        self._servers_at_boot_s = received_s - offset_s - boot_clock()
         names_servers = abs(offset_s + jump_s) <= OFFSET_S_MAX
         if abs(offset_s) <= OFFSET_S_MAX:
             self._report("")
@@ -71,14 +80,14 @@ class NodeWarnings:
 
     def __init__(self, renewal: CertificateRenewal, clock: HostClock) -> None:
         self._renewal = renewal
-        self._clock = clock
+        self.clock = clock
 
     def warnings(self) -> dict[str, str]:
         """Return the text of each possible warning by name; a text is empty if that warning does not apply."""
         certificate = self._renewal.warning
         if certificate and self._renewal.failure:
             certificate += f". Its renewal fails: {self._renewal.failure}"
-        return {"certificate": certificate, "clock": self._clock.warning}
+        return {"certificate": certificate, "clock": self.clock.warning}
 
     def wrong_datacenter(self) -> WrongDatacenter | None:
         """Return the error if the certificate is for another datacenter.

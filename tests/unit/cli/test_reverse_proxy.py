@@ -63,6 +63,6 @@ def test_a_watch_reads_without_blocking_after_an_error(failure: Reply, monkeypat
 
     monkeypatch.setattr(watch, "RETRY_S", 0.001)
     with agent(script) as proxy:
-        changes = watch.watch_changes(Api(proxy.address), ("/v1/kv/a", []), single=False)
+        changes = watch.watch_changes(Api(proxy.address), ("/v1/catalog/nodes", []), single=False)
         assert [state for _, state in islice(changes, 3)] == [1, 4, 5]
     assert ["index=" in path for _, path, _ in proxy.requests] == [False, True, False, False, True]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import uuid
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +58,7 @@ def test_a_program_gets_the_state_after_each_change(tmp_path: Path) -> None:
 
     log = tmp_path / "log"
     with agent(script) as fake:
-        watchers = Watchers(fake.address)
+        watchers = Watchers(fake.address, 0.0)
         watchers.replace(parse_watches(of({"type": "nodes", "handler": f"cat >> {log}; exit 1"})))
         wait_until(lambda: log.exists() and log.read_text().count("\n") == 2)
         watchers.replace([])
@@ -70,9 +71,37 @@ def test_a_url_gets_the_state_after_each_change() -> None:
 
     with agent(nodes) as fake, agent(lambda number, path: (500 if number == 1 else 200, b"")) as told:
         config = {"path": f"http://{told.address}/changed?a=b", "method": "PUT", "header": {"X-Two": ["1", "2"]}}
-        watchers = Watchers(fake.address)
+        watchers = Watchers(fake.address, 0.0)
         watchers.replace(parse_watches(of({"type": "nodes", "handler_type": "http", "http_handler_config": config})))
         wait_until(lambda: len(told.bodies) == 2)
         watchers.replace([])
     assert [json.loads(body) for body in told.bodies] == [[{"Node": "n1"}], [{"Node": "n2"}]]
     assert {request[:2] for request in told.requests} == {("PUT", "/changed?a=b")}
+
+
+def test_a_watch_may_have_a_filter() -> None:
+    (watch,) = parse_watches(of({"type": "nodes", "filter": "Meta.rack == a", "args": ["x"]}))
+    assert watch.query == ("/v1/catalog/nodes", [("filter", "Meta.rack == a")])
+
+
+def test_an_edited_watch_continues_after_the_events_that_it_has_handled(tmp_path: Path) -> None:
+    ids: list[str] = []
+
+    def events(number: int, path: str) -> Reply:
+        return 200, json.dumps([{"ID": id, "AgeSeconds": 0} for id in ids]).encode()
+
+    def handled() -> list[str]:
+        return [event["ID"] for line in log.read_text().split("\n")[:-1] for event in json.loads(line)]
+
+    log = tmp_path / "log"
+    log.touch()
+    watch = {"type": "event", "name": "deploy", "handler": f"cat >> {log}"}
+    edits = ({}, {"token": "rotated"}, {"handler": f"cat - >> {log}"}, {"handler": f"cat - >> {log}", "name": ""})
+    with agent(events) as fake:
+        watchers = Watchers(fake.address, 0.0)
+        for edit in edits:
+            ids.append(str(uuid.uuid4()))
+            watchers.replace(parse_watches(of(watch | edit)))
+            wait_until(lambda: ids[-1] in handled())
+            watchers.replace([])
+    assert handled() == ids

@@ -372,6 +372,21 @@ async def test_the_list_of_events_blocks_until_the_next_event(tmp_path: Path) ->
         assert [event["Name"] for event in await waiting] == ["first", "second"]
 
 
+async def test_a_retried_event_is_fired_once_although_its_time_differs(tmp_path: Path) -> None:
+    async def fire(target: str) -> int:
+        return (await text(node, "PUT", f"/v1/event/fire/{target}", headers={"X-Lictor-Request-Id": "one-event"}))[0]
+
+    async def is_older() -> bool:
+        return bool((await node.get("/v1/event/list?for-watch"))[0]["AgeSeconds"] > 0.002)
+
+    async with serving(tmp_path) as node:
+        assert await fire("deploy") == 200
+        await eventually(is_older)
+        assert await fire("deploy") == 200
+        assert await fire("deploy?node=other") == 409
+        assert len(await node.get("/v1/event/list")) == 1
+
+
 async def test_reserved_keys_survive_deleting_all_keys(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/event/fire/deploy")
