@@ -27,6 +27,7 @@ from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.registered import fetch_registration, preserved_fields
 from node.processes.sidecar.startup import Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
+from raftstate.model.proxy.envoy_keys import ignored_key_warnings
 from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_ip
@@ -262,6 +263,13 @@ def central_config(
     return {**settings_of(defaults), **settings_of(registration["Proxy"]["Config"])}
 
 
+def _warn_of_ignored_keys(registration: dict[str, Any], config: dict[str, Any]) -> None:
+    upstreams = registration["Proxy"]["Upstreams"]
+    configs = [(row.get("UpstreamName") or row["DestinationName"], row.get("Config")) for row in upstreams]
+    for text in ignored_key_warnings(config, configs):
+        note(f"Warning: {text}")
+
+
 def _upstreams(
     specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: AgentServiceRow | None
 ) -> list[dict[str, Any]]:
@@ -366,7 +374,9 @@ def envoy(args: Args) -> int:
     )
     print_only = args.boolean("bootstrap")
     admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
-    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem)
+    _warn_of_ignored_keys(registration, config)
+    datacenter = api.agent.service(registration["Proxy"]["DestinationServiceID"]).fetch().get("Datacenter", "")
+    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem, datacenter)
     if print_only:
         print(json.dumps(envoy_config, indent=2))
         return 0

@@ -5,19 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from raftstate.entries.kinds.proxy_defaults import GATEWAY_PREFIXES
+from raftstate.model.proxy.envoy_keys import GATEWAY_PREFIXES, ignored_keys
 from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.new_defaults import ACCESS_LOGS
 
 if TYPE_CHECKING:
     from node.api.client.results import ProxyRow
 
-_USE_METRICS = "start the sidecar with -metrics-addr, and use Lictor's names for the metrics"
+_KEEP_METRICS = (
+    'to keep the names of the metrics, run lictor connect envoy with Config.envoy_metric_names = "consul" in '
+    "proxy-defaults"
+)
+_USE_METRICS = f"start the sidecar with -metrics-addr, and use Lictor's names for the metrics; or, {_KEEP_METRICS}"
 _USE_OTLP = "start the sidecar with -otlp-endpoint"
 _USE_ENVOY = "if you need it, run the sidecar with lictor connect envoy"
 _REMEDIES = {
     "envoy_prometheus_bind_addr": _USE_METRICS,
     "envoy_stats_bind_addr": _USE_METRICS,
+    "envoy_statsd_url": _KEEP_METRICS,
+    "envoy_dogstatsd_url": _KEEP_METRICS,
+    "envoy_extra_stats_sinks_json": _KEEP_METRICS,
     "envoy_tracing_json": _USE_OTLP,
     "envoy_listener_tracing_json": _USE_OTLP,
 }
@@ -46,11 +53,16 @@ def proxy_losses(proxy: ProxyRow, defaults: Mapping[str, Any]) -> Iterator[str]:
     own = {name: value for name, value in settings_of(proxy.get("Config")).items() if inherited.get(name) != value}
     yield from _config_losses("Proxy.Config", own)
     for upstream in proxy.get("Upstreams") or ():
-        yield from _config_losses(f"upstream {upstream['DestinationName']}: Config", upstream.get("Config"))
+        yield from _config_losses(
+            f"upstream {upstream['DestinationName']}: Config", upstream.get("Config"), is_upstream=True
+        )
 
 
-def _config_losses(where: str, config: object) -> Iterator[str]:
+def _config_losses(where: str, config: object, *, is_upstream: bool = False) -> Iterator[str]:
+    ignored = ignored_keys(config, is_upstream=is_upstream)
     for name, value in settings_of(config).items():
         is_envoys = name.startswith("envoy_") and not name.startswith(GATEWAY_PREFIXES)
-        if value and (is_envoys or name in _BALANCING):
+        if name in ignored:
+            yield f"{where}.{name} stops working, even with Envoy: {ignored[name]}"
+        elif value and name != "envoy_metric_names" and (is_envoys or name in _BALANCING):
             yield f"{where}.{name} stops working with the built-in sidecar: {_REMEDIES.get(name, _USE_ENVOY)}"

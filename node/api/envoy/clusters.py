@@ -16,6 +16,7 @@ from node.api.envoy.mesh_gateways import (
     with_failover,
     without_repeated_gateways,
 )
+from node.api.envoy.metric_names import stat_name_field
 from node.api.envoy.settings import (
     ClusterSettings,
     as_uint32,
@@ -113,11 +114,9 @@ def upstream_clusters(
         return {name: _static_cluster(name, host, upstream.loopback_port, http=http)}
     if upstream.plan is None:
         settings = ClusterSettings(upstream, snapshot.self)
-        return {
-            name: _cluster(
-                name, [_Callee(upstream.service or UNMATCHABLE_SERVICE)], upstream, snapshot, settings, check_address
-            )
-        }
+        callees = [_Callee(upstream.service or UNMATCHABLE_SERVICE)]
+        cluster = _cluster(name, callees, upstream, snapshot, settings, check_address)
+        return {name: cluster | stat_name_field(snapshot, upstream.service)}
     clusters = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
         resolver_cluster = plan.node_cluster(name, node_name)
@@ -128,6 +127,8 @@ def upstream_clusters(
         services = list(dict.fromkeys(callees)) or [_NOBODY]
         settings = ClusterSettings(upstream, snapshot.self, node)
         clusters[resolver_cluster] = _cluster(resolver_cluster, services, upstream, snapshot, settings, check_address)
+        if (first := upstream.plan.targets.get(node.target)) is not None:
+            clusters[resolver_cluster] |= stat_name_field(snapshot, first.service, first.subset, first.cluster)
     return clusters
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, caller_address_problem
+from raftstate.model.proxy.envoy_keys import ignored_key_warnings
 from raftstate.model.proxy.expose import Expose
-from raftstate.model.proxy.settings import settings_of
+from raftstate.model.proxy.settings import DECLARED, settings_of
 from raftstate.model.proxy.transparent import MODES
 from raftstate.model.rows.catalog import ServiceProxy, TransparentProxy, Upstream, with_distinct_labels
 from raftstate.model.rows.mesh_gateway import GATEWAY_MODES, MeshGatewayConfig, RegisteredModes
 from raftstate.model.values.clusters import cluster_name_problem
-from raftstate.model.values.input_warnings import warn_if_lenient
+from raftstate.model.values.input_warnings import warn, warn_if_lenient
 from raftstate.model.wire import from_fields_of
 
 
@@ -67,6 +68,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             return f"Proxy.TransparentProxy: {problem}"
         if problem := caller_address_problem(settings_of(self.config).get(CALLER_ADDRESS_KEY)):
             return f"Proxy.Config.{CALLER_ADDRESS_KEY}: {problem}"
+        self._warn_of_envoy_keys()
         modes = (self.mesh_gateway.mode, *(upstream.mesh_gateway.mode for upstream in self.upstreams))
         if invalid := next((mode for mode in modes if mode not in ("", *GATEWAY_MODES)), ""):
             problem = f"MeshGateway.Mode {invalid[:80]!r} must be none, local or remote"
@@ -76,6 +78,12 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             return problem
         problem = self.expose.problem()
         return f"Proxy.Expose: {problem}" if problem else ""
+
+    def _warn_of_envoy_keys(self) -> None:
+        for text in ignored_key_warnings(self.config, ((item.label, item.config) for item in self.upstreams)):
+            warn(f"Proxy: {text}")
+        if problem := DECLARED["envoy_metric_names"].problem(settings_of(self.config).get("envoy_metric_names")):
+            warn(f"Proxy: Config.envoy_metric_names has no effect: it {problem}")
 
     def _upstream_problem(self) -> str:
         bind_addresses = set()

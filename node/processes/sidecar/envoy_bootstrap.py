@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from node.api.envoy.types import AGENT_CLUSTER
 from node.host.pipes import is_pipe
 from node.host.text_files import NotText, read_text
+from node.processes.sidecar.envoy_tags import stats_tags
 from node.processes.sidecar.errors import SidecarError
 from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 
@@ -66,6 +67,7 @@ def bootstrap(
     config: Mapping[str, Any] = {},
     metrics: MetricsEndpoint = MetricsEndpoint(),
     ca_pem: str = "",
+    datacenter: str = "",
 ) -> dict[str, Any]:
     """Return the bootstrap configuration. Raises UserFacingError naming an invalid key of ``config``.
 
@@ -83,7 +85,7 @@ def bootstrap(
         "listeners": [*_metrics_listeners(config, metrics), *_json_list(config, "envoy_extra_static_listeners_json")],
         "secrets": [{"name": TOKEN_SECRET, "generic_secret": {"secret": {"inline_string": token}}}] if token else [],
     }
-    if needs_admin_port(config):
+    if needs_admin_port(config) and all(item.get("name") != ADMIN_CLUSTER for item in static["clusters"]):
         static["clusters"].append(_static_cluster(ADMIN_CLUSTER, admin.host, admin.port))
     if metrics.backend_port:
         static["clusters"].append(_static_cluster(METRICS_CLUSTER, LOOPBACK, metrics.backend_port))
@@ -109,7 +111,7 @@ def bootstrap(
         "layered_runtime": {"layers": [{"name": "lictor", "static_layer": RUNTIME}]},
         "static_resources": {name: value for name, value in static.items() if value},
     }
-    return result | _statistics(config) | _tracing(config)
+    return result | _statistics(registration, datacenter, config) | _tracing(config)
 
 
 def _ads() -> dict[str, Any]:
@@ -224,7 +226,7 @@ def _admin_socket(admin: Admin) -> dict[str, Any]:
 # Statistics and tracing
 
 
-def _statistics(config: Mapping[str, Any]) -> dict[str, Any]:
+def _statistics(registration: Mapping[str, Any], datacenter: str, config: Mapping[str, Any]) -> dict[str, Any]:
     sinks = _json_list(config, "envoy_extra_stats_sinks_json")
     for key, name, kind in (
         ("envoy_statsd_url", "envoy.stat_sinks.statsd", "StatsdSink"),
@@ -238,16 +240,10 @@ def _statistics(config: Mapping[str, Any]) -> dict[str, Any]:
         settings["stats_flush_interval"] = str(interval)
     if stats_config := _json_object(config, "envoy_stats_config_json"):
         settings["stats_config"] = stats_config
-    elif tags := config.get("envoy_stats_tags"):
-        settings["stats_config"] = {"stats_tags": [_tag(str(tag)) for tag in tags], "use_all_default_tags": True}
+    else:
+        tags = stats_tags(registration, datacenter, config.get("envoy_stats_tags"))
+        settings["stats_config"] = {"stats_tags": tags, "use_all_default_tags": True}
     return settings
-
-
-def _tag(text: str) -> dict[str, str]:
-    name, equals, value = text.partition("=")
-    if not name or not equals:
-        raise SidecarError(f"envoy_stats_tags: {text!r} is not NAME=VALUE")
-    return {"tag_name": name, "fixed_value": value}
 
 
 def _sink_address(key: str, url: str) -> dict[str, Any]:
@@ -278,21 +274,20 @@ def _metrics_listeners(config: Mapping[str, Any], metrics: MetricsEndpoint) -> l
         cluster = METRICS_CLUSTER if metrics.backend_port else ADMIN_CLUSTER
         path = metrics.path if metrics.backend_port else "/stats/prometheus"
         address = _bind_address("envoy_prometheus_bind_addr", str(bind))
-        listeners.append(
-            _single_path_listener("prometheus", address, metrics.path, path, cluster, _server_tls(metrics))
-        )
+        match = {"path": metrics.path}
+        listeners.append(_page_listener("prometheus", address, match, path, cluster, _server_tls(metrics)))
     if bind := config.get("envoy_stats_bind_addr"):
         address = _bind_address("envoy_stats_bind_addr", str(bind))
-        listeners.append(_single_path_listener("stats", address, "/stats", "/stats", ADMIN_CLUSTER, {}))
+        listeners.append(_page_listener("stats", address, {"prefix": "/stats"}, "/stats", ADMIN_CLUSTER, {}))
     return listeners
 
 
-def _single_path_listener(
-    name: str, address: dict[str, Any], path: str, target: str, cluster: str, tls: dict[str, Any]
+def _page_listener(
+    name: str, address: dict[str, Any], match: dict[str, str], target: str, cluster: str, tls: dict[str, Any]
 ) -> dict[str, Any]:
-    """Return a listener that exposes a single path of a cluster."""
+    """Return a listener that exposes only the matching paths of a cluster."""
     routes = [
-        {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": target}},
+        {"match": match, "route": {"cluster": cluster, "prefix_rewrite": target}},
         {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
     ]
     router = {

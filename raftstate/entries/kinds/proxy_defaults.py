@@ -15,25 +15,14 @@ from raftstate.entries.schema import Entry, Problems, Schema
 from raftstate.entries.transparent import transparent_problems
 from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, NO_LOCALITY, is_non_default
 from raftstate.model.levels import RequiredLevel
+from raftstate.model.proxy.envoy_keys import ENVOY_KEYS, GATEWAY_PREFIXES, JSON_KEYS
 from raftstate.model.proxy.plan import PROTOCOLS
 from raftstate.model.proxy.settings import DECLARED, NUMBERS, resolve_settings, settings_of
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.suggestions import most_similar
 
-_JSON = (
-    "envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json",
-    "envoy_listener_tracing_json", "envoy_local_cluster_json", "envoy_public_listener_json",
-    "envoy_stats_config_json", "envoy_tracing_json",
-)  # fmt: skip
-"""Fragments of Envoy configuration, as JSON text. The ``envoy_`` settings apply only to Envoy."""
-_ENVOY = (
-    "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_stats_flush_interval",
-    "envoy_stats_tags", "envoy_statsd_url", *_JSON,
-)  # fmt: skip
-_CONFIG = tuple(dict.fromkeys((*DECLARED, *_ENVOY)))
+_CONFIG = tuple(dict.fromkeys((*DECLARED, *ENVOY_KEYS)))
 """The ``Config`` keys that sidecars read."""
-GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
-"""Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
 
 
 class AccessLogs(Schema, frozen=True):
@@ -100,7 +89,7 @@ class GlobalEntry(Entry, frozen=True):
                 similar = most_similar(key[:80], _CONFIG)
                 hint = f" (did you mean {similar!r}?)" if similar else ""
                 warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
-            if key in _JSON and value and not _is_json(value):
+            if key in JSON_KEYS and value and not _is_json(value):
                 yield at, "is not valid JSON"
             if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):
                 yield at, CONNECTION_BALANCE[0]

@@ -18,6 +18,7 @@ ALL = "connections"
 INBOUND = "inbound connections"
 HTTP = "HTTP connections"
 INBOUND_HTTP = "inbound HTTP connections"
+CONSUL_METRIC_NAMES = "consul"
 _DURATION_KEYS = ("interval", "base_ejection_time")
 Entry = Mapping[str, Any]
 
@@ -34,6 +35,10 @@ class Declared(NamedTuple):
     problem: Callable[[object], str] = lambda value: ""
     """Returns why a user may not write a value."""
     is_port: bool = False
+
+
+def _metric_names_problem(value: object) -> str:
+    return "" if value in (None, "", "lictor", CONSUL_METRIC_NAMES) else 'must be "lictor" or "consul"'
 
 
 class ProxySettings(msgspec.Struct, frozen=True):
@@ -53,6 +58,7 @@ class ProxySettings(msgspec.Struct, frozen=True):
     caller_address: Annotated[str, Declared("CallerAddress", level=4, problem=caller_address_problem)] = ""
     envoy_listener_tracing_json: Annotated[str, Declared(closes=HTTP)] = ""
     envoy_local_cluster_json: Annotated[str, Declared()] = ""
+    envoy_metric_names: Annotated[str, Declared(problem=_metric_names_problem)] = ""
     envoy_public_listener_json: Annotated[str, Declared(closes=INBOUND)] = ""
     envoy_tracing_json: Annotated[str, Declared(closes=HTTP)] = ""
 

@@ -16,6 +16,14 @@ def test_a_service_reports_only_what_it_sets_itself() -> None:
     ]
 
 
+def test_envoy_is_advised_only_for_what_it_applies() -> None:
+    upstream = {"DestinationName": "db", "Config": {"envoy_listener_json": "{}"}}
+    config = {"envoy_prometheus_bind_addr": "0.0.0.0:9102", "envoy_bootstrap_json_tpl": "{}"}
+    metrics, *overrides = proxy_losses({"Config": config, "Upstreams": [upstream]}, {})
+    assert 'lictor connect envoy with Config.envoy_metric_names = "consul"' in metrics
+    assert ["even with Envoy" in loss for loss in overrides] == [True, True]
+
+
 def test_access_logs_are_lost_only_without_the_new_default() -> None:
     entry = {"AccessLogs": {"Enabled": True}}
     assert list(entry_losses(entry, has_access_logs=True)) == []

@@ -29,7 +29,7 @@ def test_statistics_sinks_come_from_proxy_defaults(monkeypatch: pytest.MonkeyPat
     address = found["stats_sinks"][2]["typed_config"]["address"]["socket_address"]
     assert (address["address"], address["port_value"]) == ("10.0.0.7", 8125)
     assert found["stats_flush_interval"] == "10s"
-    assert found["stats_config"]["stats_tags"] == [{"tag_name": "region", "fixed_value": "eu"}]
+    assert found["stats_config"]["stats_tags"][0] == {"tag_name": "region", "fixed_value": "eu"}
 
 
 def test_extra_clusters_listeners_and_tracing_are_added() -> None:
@@ -57,6 +57,11 @@ def test_the_prometheus_endpoint_routes_to_envoys_metrics_or_a_backend() -> None
     assert route(MetricsEndpoint("/scrape", 20100)) == ("/scrape", "prometheus_backend", "/scrape")
 
 
+def test_a_user_may_define_the_cluster_of_the_admin_endpoint() -> None:
+    config = {"envoy_stats_bind_addr": "0.0.0.0:9103", "envoy_extra_static_clusters_json": '{"name": "self_admin"}'}
+    assert made(config)["static_resources"]["clusters"][1:] == [{"name": "self_admin"}]
+
+
 def test_dogstatsd_is_reached_through_a_unix_socket() -> None:
     (sink,) = made({"envoy_dogstatsd_url": "unix:///var/run/dsd.sock"})["stats_sinks"]
     assert sink["typed_config"]["address"] == {"pipe": {"path": "/var/run/dsd.sock"}}
@@ -67,7 +72,7 @@ def test_dogstatsd_is_reached_through_a_unix_socket() -> None:
     [
         ({"envoy_prometheus_bind_addr": "9102"}, "envoy_prometheus_bind_addr: '9102' is not IP:PORT"),
         ({"envoy_statsd_url": "tcp://a:1"}, "envoy_statsd_url: 'tcp://a:1' is neither udp://HOST:PORT"),
-        ({"envoy_stats_tags": ["region"]}, "envoy_stats_tags: 'region' is not NAME=VALUE"),
+        ({"envoy_stats_tags": ["=eu"]}, "envoy_stats_tags: '=eu' is neither NAME nor NAME=VALUE"),
         ({"envoy_tracing_json": "{"}, "envoy_tracing_json is not JSON"),
     ],
 )
