@@ -64,7 +64,10 @@ OTHER_NAMES = {
     "Compose": "container_name network_mode",
     "consul-esm": "critical_threshold enable_agentless external_node_meta https_ca_file node_reconnect_timeout "
     "passing_threshold",
+    "Consul's Envoy": "EnvoyClusterJSON EnvoyListenerJSON local_agent",
     "Envoy": "ext_authz shadow_denied",
+    "Envoy's metrics": "envoy_cluster_name envoy_cluster_upstream_rq_total upstream_api consul_source_service "
+    "envoy_cluster_default_default_dc1_upstream_rq_total consul_destination_service consul_upstream_service",
     "Gateway API": "RequestHeaderModifier ResponseHeaderModifier",
     "HTTP headers": "X_HTTP_Method x_role",
     "Kubernetes Services": "orders_shop",

@@ -206,8 +206,8 @@ SUBJECT = Subject(
             lambda tags: sorted([["Team", "a=b"], *(tag for tag in tags if tag != ["zone", "second"])]),
         ),
         Deliberate(
-            "In Envoy's bootstrap, the agent's cluster is `lictor_agent` instead of `local_agent`.",
-            "Existing dashboards select by this name.",
+            "In Envoy's bootstrap, the agent's cluster is not called `local_agent`.",
+            "Existing dashboards select by Lictor's name for it.",
             "clusters",
             lambda names: sorted(name.replace("local_agent", "lictor_agent") for name in names),
         ),
