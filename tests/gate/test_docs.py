@@ -70,7 +70,7 @@ def _commands(text: str) -> set[str]:
     """Return the command lines of ``lictor`` that a page shows, in code spans and in blocks."""
     found = set()
     lines = [span for span in CODE_SPAN.findall(FENCE.sub("", text)) if span.startswith("lictor ")]
-    lines += [line.strip() for line in re.findall(r"^(?: {4}|(?=lictor )).*$", text, re.MULTILINE)]
+    lines += [line.strip() for line in re.findall(r"^(?: {3}|(?=lictor )).*$", text, re.MULTILINE)]
     for line in lines:
         for part in re.split(r"&& |\$\(|\) |; | \| ", line.partition("  #")[0]):
             command = re.sub(r"^(?:sudo |-u \w+ |\.venv/bin/|[A-Z_]+=\S+ )+", "", part.strip())

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from textwrap import dedent
 from typing import NamedTuple
 
 from cli.compiled import ROOT
 
 INSTALLATION = "getting-started/installation.md"
 BLOCK = re.compile(
-    r"^## (?P<title>[^\n]+)$|^```sh\n# on (?P<where>[^\n]+)\n(?P<script>.*?)^```$", re.MULTILINE | re.DOTALL
+    r"^## (?P<title>[^\n]+)$|^ *```sh\n *# on (?P<where>[^\n]+)\n(?P<script>.*?)^ *```$", re.MULTILINE | re.DOTALL
 )
 
 
@@ -28,6 +29,6 @@ def steps(page: str) -> list[Step]:
     for block in BLOCK.finditer((ROOT / "docs" / page).read_text()):
         title = block["title"] or title
         if block["script"]:
-            found.append(Step(title, block["where"], block["script"]))
+            found.append(Step(title, block["where"], dedent(block["script"])))
     assert found, f"{page} has no commands"
     return found
