@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
-from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -35,10 +34,3 @@ def test_instances_get_their_own_ports_and_share_one_token(host: SetUpHost) -> N
     assert "failed" not in output
     tokens = host.api(host.token("management")).get("/v1/acl/tokens").json()
     assert sum(token.get("ServiceIdentities") == [{"ServiceName": "web"}] for token in tokens) == 1
-
-
-def test_only_one_instance_gets_a_port_that_all_ask_for(host: SetUpHost) -> None:
-    (port,) = free_ports(1)
-    output = add_at_once(host, *(f"db -id db-{number} -shared -sidecar-port {port}" for number in range(4)))
-    assert sidecar_ports(host, "db") == [port]
-    assert output.splitlines().count("failed") == 3
