@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from itertools import pairwise
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.support_migration import Attempt, until
+from tests.hosts.support_migration import APP_TOKEN, Attempt, until
 from tests.packages.consul_datacenter import (
     CLIENTS,
     DENY,
@@ -19,6 +20,7 @@ from tests.packages.consul_datacenter import (
     SERVERS,
     SERVICES,
     Datacenter,
+    curl,
     programs_layer,
 )
 from tests.packages.guides import steps
@@ -32,6 +34,8 @@ pytestmark = [
 START, MOVE, FINISH = steps("getting-started/migrate-from-consul.md")
 NOT_HELD = "! nft list table inet lictor_migrate 2>/dev/null"
 RUNS_CONSUL = "pgrep -x consul"
+RESTART_S = 20
+SLOW_START = "/run/systemd/system/lictor-agent.service.d/slow.conf"
 
 
 @pytest.fixture(scope="module")
@@ -40,8 +44,27 @@ def dc(installed: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Da
     with Machines(Path(f"{programs_layer(directory / 'programs')}:{installed}")) as machines:
         datacenter = Datacenter(machines, directory)
         datacenter.start()
+        for name in SERVERS:
+            take_lock(datacenter, name, f"held/{name}")
         wait_for_traffic(datacenter)
         yield datacenter
+
+
+def take_lock(dc: Datacenter, host: str, key: str, ttl: str = "") -> str:
+    """Lock a key with a session of the same name. Return the session's ID."""
+    session: str = dc.api(host, "session/create", {"Name": key, "TTL": ttl, "LockDelay": "1s"})["ID"]
+    until(lambda: dc.api(host, f"kv/{key}?acquire={session}", host), f"the lock {key}")
+    return session
+
+
+def lock_holders(dc: Datacenter) -> dict[str, str | None]:
+    return {row["Key"]: row.get("Session") for row in dc.api("host-1", "kv/held/?recurse")}
+
+
+def health_index(dc: Datacenter, host: str, query: str = "") -> int:
+    """Return the index of the health of ``web``, which runs on a client's host."""
+    headers = dc.hosts[host].wait_for(f"{curl(f'health/service/web?{query}')} -o /dev/null -D -")
+    return int(headers.lower().partition("x-consul-index:")[2].split()[0])
 
 
 def wait_for_traffic(dc: Datacenter) -> None:
@@ -112,6 +135,7 @@ def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
     dc.on_each(SERVERS[1:], lambda machine: machine.shell(START.script))
     assert "Both sides are in sync" in first.shell(START.script).stdout
     assert "On Consul: host-1, host-2" in first.shell("lictor status", check=False).stdout
+    assert all(lock_holders(dc).values())
     first.shell("lictor lock app/on-server lictor kv put app/forwarded yes")
     assert "still run Consul" in first.shell(FINISH.script, check=False).stderr
 
@@ -172,6 +196,7 @@ def test_a_handover_is_cancelled_if_the_command_or_the_leader_is_killed(dc: Data
 
 
 def test_consul_returns_if_a_server_cannot_take_over_or_does_not_stop_it(dc: Datacenter) -> None:
+    assert all(lock_holders(dc).values())
     last = dc.hosts["server-3"]
     last.shell("install -o consul -m 700 /bin/true /etc/consul.d/handler")
     last.write("/etc/consul.d/watch.hcl", b'watches = [{ type = "nodes" args = ["/etc/consul.d/handler"] }]')
@@ -183,13 +208,44 @@ def test_consul_returns_if_a_server_cannot_take_over_or_does_not_stop_it(dc: Dat
     dc.on_each(SERVERS, lambda machine: machine.wait_for(f"{NOT_HELD} && {RUNS_CONSUL}"))
     wait_for_traffic(dc)
     require_nothing_lost(dc)
+    for key, session in lock_holders(dc).items():
+        if not session:  # Consul may elect a leader before all of its servers are back, and fail the last one
+            print("Consul has released", key)
+            take_lock(dc, key.removeprefix("held/"), key)
 
 
 def test_the_handover_loses_nothing(dc: Datacenter, record_property: Callable[[str, object], None]) -> None:
     wait_for_services(dc, "host-1")
+    holders = lock_holders(dc)
+    assert all(holders.values())
+    slow_start = f"[Service]\nExecStartPre=/bin/sleep {RESTART_S}\n"
+    for name in SERVERS:
+        dc.hosts[name].shell(f"mkdir -p $(dirname {SLOW_START})")
+        dc.hosts[name].write(SLOW_START, slow_start.encode())
+        dc.hosts[name].shell("systemctl daemon-reload")
+    expiring = take_lock(dc, "server-3", "expiring", ttl="10s")
+    renewals = f"while sleep 1; do {curl(f'session/renew/{expiring}', {})}; done"
+    dc.hosts["server-3"].shell(f"systemd-run --unit renewals sh -c {shlex.quote(renewals)}")
+    lasting = take_lock(dc, "server-2", "lasting", ttl="1h")
+    consuls_index = health_index(dc, "server-2")
+
     began_at = time.monotonic()
-    output = dc.machines.type(FINISH.where, FINISH.script)
+    output = dc.machines.type(FINISH.where, f"{FINISH.script.strip()} 2>&1")
+    assert time.monotonic() - began_at > len(SERVERS) * RESTART_S
+    dc.on_each(SERVERS, lambda machine: machine.shell(f"rm {SLOW_START}; systemctl daemon-reload"))
+    dc.hosts["server-3"].shell("systemctl stop renewals")
     assert "lictor secure" in output
+    assert lock_holders(dc) == holders
+    before, _, after = output.partition("Copying keys")
+    assert f"{expiring} (expiring) on server-3 has a TTL" in before
+    assert f"{lasting} (lasting) on server-2 has a TTL" in before
+    assert f"{expiring} (expiring) on server-3 has ended" in after
+    assert lasting not in after
+    assert "held/" not in output
+    print("index of a health watch:", consuls_index, health_index(dc, "server-2"))
+    check = {"Name": "added", "ServiceID": "app", "TTL": "1h", "Status": "passing"}
+    dc.api("host-2", "agent/check/register", check, token=APP_TOKEN)
+    assert health_index(dc, "server-2", f"index={consuls_index}") > consuls_index
     wait_for_traffic(dc)
     record_property("outages_s", outages(dc, began_at))
     print(output, outages(dc, began_at))
