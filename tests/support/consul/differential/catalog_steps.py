@@ -108,6 +108,20 @@ def catalog_txn(draw: Choices) -> Step:
     return transaction([_catalog_operation(draw) for _ in range(draw.pick(1, 1, 2, 3))])
 
 
+def service_check(draw: Choices) -> Step:
+    """Register an instance with its check, or read that check in a transaction. Random IDs rarely name one."""
+    node = draw.node()
+    check_id = draw.pick("service:i1", "service:i1", "service:i1", *CHECKS)
+    service = service_body(draw, "Service")
+    check = check_body(draw) | {"CheckID": check_id, "ServiceID": service["ID"]}
+    if draw.random() < 0.4:
+        body = node_body(draw, node, "NodeMeta") | {"Service": service, "Check": check}
+        return Step("catalog register", "PUT", "catalog/register", body)
+    named = draw.pick({"CheckID": check_id}, check)  # the request may claim that another service owns it
+    read = {"Check": {"Verb": "get", "Check": {"Node": node, **named}}}
+    return transaction([*(_catalog_operation(draw) for _ in range(draw.pick(0, 0, 0, 1))), read])
+
+
 def _ttl_check(draw: Choices) -> Json:
     return {"TTL": "1h", **draw.some(0.6, Status=draw.choice(STATUSES)), **draw.some(0.2, Notes="note")}
 

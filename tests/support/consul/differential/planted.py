@@ -66,6 +66,18 @@ def other_header(call: Call, send: Ask) -> Answer:
     return (answer := send(call))._replace(is_filtered=not answer.is_filtered)
 
 
+def node_reveals_service_checks(call: Call, send: Ask) -> Answer:
+    """A transaction that reads a service's check needs only ``node:read``, as one that reads a node's check does."""
+    answer = send(call)
+    operation = call.body[0].get("Check", {})
+    if answer.is_ok or len(call.body) > 1 or operation.get("Verb") != "get":
+        return answer
+    node = send(call._replace(method="GET", path=f"catalog/node/{operation['Check']['Node']}", body=None))
+    as_root = send(call.as_root)
+    is_of_service = as_root.is_ok and as_root.body["Results"][0]["Check"]["ServiceID"]
+    return as_root if node.is_ok and node.body and is_of_service else answer
+
+
 REVERSED = body(lambda rows: rows[::-1])
 EMPTIED = body(lambda rows: type(rows)())
 
