@@ -1,10 +1,12 @@
-"""Envoy's bootstrap sends the ACL token only to the agent."""
+"""Envoy's bootstrap sends the ACL token only to the agent, and keeps the admin endpoint private."""
 
 from __future__ import annotations
 
 import asyncio
+import http.client
 import json
 import urllib.request
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +17,9 @@ from cli.commands.connect.envoy import find_binary
 from node.api.envoy.server import ADS_SERVICE
 from node.processes.sidecar.envoy_bootstrap import Admin, bootstrap
 from tests.support.envoy.sidecars import need_envoy
-from tests.support.promises import PATIENCE_S, eventually
+from tests.support.nodes.dev_agent import running
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S, eventually, wait_until
 
 TOKEN = "11111111-2222-3333-4444-555555555555"
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -61,3 +65,23 @@ async def test_the_envoy_admin_endpoint_does_not_expose_the_token(tmp_path: Path
 def _get(url: str) -> str:
     with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
         return str(answer.read().decode())
+
+
+@pytest.mark.external
+def test_the_stats_port_opens_nothing_but_the_stats(tmp_path: Path) -> None:
+    need_envoy()
+    admin, port = free_ports(2)
+    settings = {"envoy_stats_bind_addr": f"127.0.0.1:{port}"}
+    config = bootstrap(ROW, ("127.0.0.1", *free_ports(1)), Admin(port=admin), "", settings)
+    del config["dynamic_resources"], config["cluster_manager"]  # so that Envoy waits for no agent
+
+    def status(path: str) -> int:
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().status
+
+    flags = "--disable-hot-restart", "--concurrency", "1", "--config-yaml", json.dumps(config)
+    with running(find_binary(""), *flags, log=tmp_path / "log"):
+        wait_until(lambda: status("/stats/prometheus"), equals=200, ignoring=(OSError,))
+        parents = ("/stats/../", "/stats/%2e%2E/", "/stats//../../", "/stats/..%2f", "/stats\\..\\", "/stats/%252e./")
+        assert [parent for parent in ("/", *parents) if status(parent + "config_dump") != 404] == []

@@ -297,6 +297,7 @@ def _page_listener(
     manager = _typed(
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=f"{name}_page",
+        normalize_path="prefix" in match,  # the admin endpoint would resolve /stats/../quitquitquit
         route_config={"name": name, "virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
         http_filters=[router],
     )
