@@ -6,8 +6,9 @@ import asyncio
 import os
 import socket
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -183,18 +184,16 @@ def _set_up_member(args: Args, directory: Path) -> None:
         if not has_joined:
             _require_empty(directory)
     servers = _given_servers(args)
-    with as_owner(directory):
-        earlier_addresses = read_join_addresses(directory) if args.boolean("rejoin") else []
-    _save_server_addresses(args, servers, directory)
+    token_text = cache(partial(read_text, args.text("token-file")))  # a pipe can be read only once
     supervisor = supervisor_of(directory)
-    try:
-        has_resumed = has_joined and _resume(args, supervisor, directory, servers)
-    except lockout.TokenOfOtherCluster:
-        with as_owner(directory):
-            save_join_addresses(directory, earlier_addresses)
-        raise
+    if has_joined and args.boolean("rejoin") and args.given("token-file"):
+        has_resumed = _resume_unless_rejoining(args, servers, _readable_token(token_text), directory)
+    else:
+        is_file = os.path.isfile(args.text("token-file"))  # a host that has joined does not wait for a pipe
+        _save_server_addresses(servers, _readable_token(token_text) if is_file else None, directory)
+        has_resumed = has_joined and _resume(args, supervisor, directory)
     if not has_resumed:
-        _join(args, servers, directory, is_rejoin=has_joined)
+        _join(args, servers, token_text, directory, is_rejoin=has_joined)
         with as_owner(directory):
             _, node = _load(args, directory)
         _finish(_start_agent(supervisor, directory, node), supervisor, directory, node)
@@ -290,24 +289,38 @@ def _given_servers(args: Args) -> list[str]:
     return servers
 
 
-def _save_server_addresses(args: Args, servers: list[str], directory: Path) -> None:
+def _save_server_addresses(servers: list[str], token: JoinToken | None, directory: Path) -> None:
     """Tell the agent where else to look for its servers, in case all those that it knows are gone."""
-    addresses = list(servers)
-    is_file = os.path.isfile(args.text("token-file"))  # a pipe can be read only once, and the join may need it
-    if is_file and (token := _readable_token(args)) is not None:
-        addresses += token.servers
+    addresses = [*servers, *(token.servers if token is not None else ())]
     if addresses:
         with as_owner(directory):
             save_join_addresses(directory, addresses)
 
 
-def _readable_token(args: Args) -> JoinToken | None:
+def _readable_token(token_text: Callable[[], str]) -> JoinToken | None:
     with suppress(UserFacingError, PkiError):  # the join reports this; a host that has joined needs no token
-        return parse_token(read_text(args.text("token-file")))
+        return parse_token(token_text())
     return None
 
 
-def _resume(args: Args, supervisor: Supervisor, directory: Path, servers: Sequence[str] = ()) -> bool:
+def _resume_unless_rejoining(args: Args, servers: list[str], token: JoinToken | None, directory: Path) -> bool:
+    """Like `_resume`, for ``-rejoin``. The host does not keep the addresses of a cluster that it may not join."""
+    with as_owner(directory):
+        earlier_addresses = read_join_addresses(directory)
+    _save_server_addresses(servers, token, directory)
+    if token is not None and lockout.is_token_of_refused_servers(token, directory):
+        return False
+    try:
+        return _resume(args, supervisor_of(directory), directory, token, servers)
+    except lockout.TokenOfOtherCluster:
+        with as_owner(directory):
+            save_join_addresses(directory, earlier_addresses)
+        raise
+
+
+def _resume(
+    args: Args, supervisor: Supervisor, directory: Path, token: JoinToken | None = None, servers: Sequence[str] = ()
+) -> bool:
     """Start a host that has joined. Return False if it is locked out and may join again. Raises UserFacingError."""
     try:
         lockout.reject_copy(directory)
@@ -318,20 +331,20 @@ def _resume(args: Args, supervisor: Supervisor, directory: Path, servers: Sequen
         if args.boolean("rejoin"):
             return False
         raise
+    if token is not None:
+        lockout.reject_token_of_other_cluster(token, servers, api.raft.voters().fetch(), config, node)
     if args.given("token-file"):
-        if args.boolean("rejoin") and (token := _readable_token(args)) is not None:
-            lockout.reject_token_of_other_cluster(token, servers, api.raft.voters().fetch(), config, node)
         note(f"Note: {node.name} has already joined, so the join token was not used")
     _finish(api, supervisor, directory, node)
     return True
 
 
-def _join(args: Args, servers: list[str], directory: Path, *, is_rejoin: bool) -> None:
+def _join(args: Args, servers: list[str], token_text: Callable[[], str], directory: Path, *, is_rejoin: bool) -> None:
     if not args.given("token-file"):
         raise UsageError(
             "lictor setup join: -token-file is missing. Create one on a server: lictor join-token create"
         )
-    token = parse_token(read_text(args.text("token-file")))
+    token = parse_token(token_text())
     if not token.id:
         raise CliError("this join token is not a stored one: create it with lictor join-token create -name NAME")
     if args.given("rpc-port") and token.role != SERVER:

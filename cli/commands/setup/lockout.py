@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.host_defaults import trusted_address
@@ -18,6 +19,7 @@ from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
 from node.backend.protocol.consensus_rpcs import ACCEPTING, ServerState
+from node.backend.protocol.lineage import RefusalReason
 from node.backend.protocol.wire import JOIN_HELLO
 from node.backend.rpc.join import Address, authenticated_connection, server_addresses
 from node.backend.rpc.server_probe import probe_context, probe_server
@@ -33,6 +35,9 @@ from node.security.tls.contexts import TlsFiles
 from node.security.tls.join_tokens import JoinToken
 from node.server.membership.remembered_members import last_known_servers
 from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:
+    from node.api.client.results import MeshStatus
 
 REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "
@@ -103,6 +108,22 @@ def reject_token_of_other_cluster(
         raise TokenOfOtherCluster(node.name)
 
 
+def is_token_of_refused_servers(token: JoinToken, directory: Path) -> bool:
+    """Whether the running agent refuses servers with unrelated data, and they have issued this token.
+
+    Servers that a recovery has replaced do not count, because they also know the tokens in old scripts.
+    """
+    status = _agent_status(directory)
+    servers = status.get("ProbedServers", []) if status is not None else []
+    return _is_known_at([row["Address"] for row in servers if row.get("Objection") == RefusalReason.UNRELATED], token)
+
+
+def _agent_status(directory: Path) -> MeshStatus | None:
+    with as_owner(directory):
+        token = read_token(directory, DNS)  # the agent knows this one without the servers
+    return status_in_outage(Api(trusted_address(), token=token))
+
+
 def _is_known_at(addresses: Iterable[str], token: JoinToken) -> bool:
     """Whether a server proves that it knows the token. That does not use the token up."""
 
@@ -126,9 +147,7 @@ def _states_at(addresses: Iterable[str], context: ssl.SSLContext, config: Cluste
 
 def _refused_renewal(directory: Path) -> str:
     """Return why the servers have refused to renew the agent's certificate; empty if they have not."""
-    with as_owner(directory):
-        token = read_token(directory, DNS)  # the agent knows this one without the servers
-    if (status := status_in_outage(Api(trusted_address(), token=token))) is None:
+    if (status := _agent_status(directory)) is None:
         return ""
     if "CertificateRenewal" not in status:  # up to 0.8.0; that agent was running before this command
         return "if the clocks are right, its log says why"

@@ -249,3 +249,22 @@ def test_rejoin_fails_with_the_token_of_another_cluster_and_names_steps_that_wor
         staging.shell("lictor expel web")
         web.shell(f"{rejoin} {production.home}/join.token")
         assert "web" in production.shell("lictor members")
+
+
+def test_rejoin_moves_one_host_to_servers_that_it_refuses_but_only_with_their_token(tmp_path):
+    with set_up_hosts(tmp_path, "server", "web") as (server, web):
+        server.set_up_server()
+        server.shell("lictor join-token create >old.token")
+        web.join(server.home / "old.token")
+        server.stop()
+        shutil.rmtree(server.directory / "data")
+        (server.directory / "tls" / "server-members.json").unlink(missing_ok=True)
+        server.set_up_server()
+        wait_until(lambda: "these hosts refuse this cluster" in server.shell("lictor status || true"))
+
+        rejoin = f"lictor setup join -rejoin {web.flags} -token-file"
+        assert "does not have this host's data" in web.shell(f"{rejoin} {server.home}/old.token", status=1)
+        assert not list(web.directory.glob("before-rejoin-*"))
+        server.shell("lictor join-token create >new.token")
+        assert "web is running" in web.shell(f"{rejoin} - <{server.home}/new.token")
+        assert "web" in server.shell("lictor members")
