@@ -1,0 +1,53 @@
+"""A command that cannot reach a node of the local cluster names a command that starts it."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address, process_stat
+
+ADDRESSES = {"client-1": "127.0.0.1:8500", "server-1": "127.0.0.1:8520"}
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    monkeypatch.setenv(DIR_VARIABLE, str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def write_cluster(directory, *running):
+    (directory / "run").mkdir(parents=True)
+    (directory / ADDRESSES_FILE).write_text(json.dumps(ADDRESSES))
+    process = {"pid": os.getpid(), "started": process_stat(os.getpid())[1]}
+    for name in running:
+        (directory / "run" / f"{name}.pid").write_text(json.dumps(process))
+
+
+def advice(name, directory):
+    return advice_if_dead(name, node_address(name, directory) or name)
+
+
+def test_only_a_dead_node_gets_advice(directory):
+    write_cluster(directory, "server-1")
+    for given in ("client-1", "127.0.0.1:8500"):
+        assert advice(given, directory) == "client-1 is dead. Start it: lictor cluster start client-1"
+    for given in ("server-1", "127.0.0.1:8520", "127.0.0.1:1", ""):
+        assert advice(given, directory) == ""
+
+
+def test_a_stopped_cluster_is_started_as_a_whole(directory):
+    write_cluster(directory)
+    assert advice("server-1", directory) == "server-1 is dead. Start all nodes: lictor cluster up"
+    assert advice("127.0.0.1:8520", directory) == ""
+
+
+def test_with_several_datacenters_the_command_names_the_datacenter(directory):
+    write_cluster(directory / "dc1", "server-1")
+    write_cluster(directory / "dc2", "client-1")
+    assert advice("client-1", directory).endswith("lictor cluster start client-1.dc1")
+    assert advice("server-1.dc2", directory).endswith("lictor cluster start server-1.dc2")
+    assert advice("client-1.dc2", directory) == ""
