@@ -115,14 +115,18 @@ def workloads_of(config: ClusterConfig, placement: Placement | None = None) -> l
     return proxies + workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
 
 
-def teardown_signals(workloads: Sequence[Workload]) -> dict[str, str]:
-    """Return the signal that ends each workload when the whole cluster stops.
+def teardown_steps(workloads: Sequence[Workload]) -> list[dict[str, str]]:
+    """Return the groups of workloads that stop in turn when the whole cluster stops, with the signal for each.
 
     After SIGTERM, a proxy keeps its upstreams open for its app's last calls. One without an app of ours has nothing
-    to wait for, so it gets SIGINT.
+    to wait for, so it gets SIGINT. That includes the shared proxies, because they stop after their apps.
     """
-    with_apps = {name for item in workloads if item.command for name in (item.name, item.proxy)}
-    return {item.name: item.stop_signal if item.name in with_apps else "SIGINT" for item in workloads}
+    shared_proxies = [item for item in workloads if item.role == PROXY]
+    others = [item for item in workloads if item.role != PROXY]
+    return [
+        {item.name: item.stop_signal if item.command else "SIGINT" for item in group}
+        for group in (others, shared_proxies)
+    ]
 
 
 def literal_placeholders(service: ServiceConfig) -> list[str]:

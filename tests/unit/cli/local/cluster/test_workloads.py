@@ -12,7 +12,7 @@ from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.user_config import adopt
-from cli.local.cluster.workloads import teardown_signals, workloads_of
+from cli.local.cluster.workloads import teardown_steps, workloads_of
 from node.config.file import load_config, parse_config
 from node.errors import ConfigErrors
 from node.security.tls.certificates import create_first_pki
@@ -115,7 +115,7 @@ def test_a_placeholder_must_name_an_upstream():
         workloads_of(config)
 
 
-def test_a_teardown_interrupts_only_the_proxies_without_an_app():
+def test_a_teardown_interrupts_the_proxies_without_an_app_and_shared_ones_last():
     config = parse("""
 [services.db]
 command = "postgres"
@@ -130,14 +130,10 @@ node = "client-2"
 [services.web]
 upstreams = ["api"]
 """)
-    assert teardown_signals(workloads_of(config)) == {
-        "db-1": "SIGQUIT",
-        "api-1": "SIGTERM",
-        "proxy@client-1": "SIGTERM",
-        "user-1": "SIGINT",
-        "proxy@client-2": "SIGINT",
-        "web-1": "SIGINT",
-    }
+    assert teardown_steps(workloads_of(config)) == [
+        {"db-1": "SIGQUIT", "api-1": "SIGTERM", "user-1": "SIGINT", "web-1": "SIGINT"},
+        {"proxy@client-1": "SIGINT", "proxy@client-2": "SIGINT"},
+    ]
 
 
 def test_a_replica_placeholder_outside_meta_stays_with_a_warning(tmp_path, capsys):
