@@ -17,7 +17,7 @@ The agent uses the last form with ``envoy_metric_names = "consul"`` (:mod:`node.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from node.processes.sidecar.errors import SidecarError
@@ -64,14 +64,15 @@ def stats_tags(registration: Mapping[str, Any], datacenter: str, configured: obj
     return list(by_label.values())
 
 
-def _configured_tags(configured: object) -> Iterator[Tag]:
+def _configured_tags(configured: object) -> list[Tag]:
     """As in Consul, a name alone has the value 1. A name with capitals also gets Consul's lower-case spelling."""
+    tags = []
     for item in configured if isinstance(configured, list) else filter(None, [configured]):
         name, equals, value = str(item).partition("=")
         if not name:
             raise SidecarError(f"envoy_stats_tags: {item!r} is neither NAME nor NAME=VALUE")
-        yield {"tag_name": name, "fixed_value": value if equals else "1"}
-        yield {"tag_name": name.lower(), "fixed_value": value if equals else "1"}
+        tags.append({"tag_name": name, "fixed_value": value if equals else "1"})
+    return [*tags, *(tag | {"tag_name": tag["tag_name"].lower()} for tag in tags)]
 
 
 def _source_tags(service: str, datacenter: str) -> list[Tag]:

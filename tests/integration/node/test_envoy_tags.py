@@ -97,3 +97,8 @@ def test_a_users_tag_replaces_any_with_the_same_label() -> None:
     assert len(set(labels)) == len(labels)
     assert [tag["fixed_value"] for tag in tags[:4]] == ["own", "x", "1", "web"]
     assert stats_tags(REGISTRATION, "dc1", "canary")[0] == {"tag_name": "canary", "fixed_value": "1"}
+
+
+def test_the_lower_case_copy_of_a_tag_replaces_none_of_the_users() -> None:
+    tags = stats_tags(REGISTRATION, "dc1", ["Env=prod", "env=blue"])
+    assert tags[:2] == [{"tag_name": "Env", "fixed_value": "prod"}, {"tag_name": "env", "fixed_value": "blue"}]
