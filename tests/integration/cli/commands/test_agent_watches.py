@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
+import threading
 import uuid
+from itertools import cycle
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from cli.commands.agent.watches import Watchers, parse_watches
+from cli.errors import AgentDown
 from node.config.consul.host import Host
 from node.config.consul.merge import merge
 from node.config.consul.translate import DEV, translate
@@ -105,3 +110,53 @@ def test_an_edited_watch_continues_after_the_events_that_it_has_handled(tmp_path
             wait_until(lambda: ids[-1] in handled())
             watchers.replace([])
     assert handled() == ids
+
+
+def test_a_reload_restarts_the_watches_only_if_one_has_changed() -> None:
+    def threads_of(*watches: Any) -> set[threading.Thread]:
+        before = set(threading.enumerate())
+        watchers.replace(parse_watches(of(*watches)))
+        return {thread for thread in set(threading.enumerate()) - before if thread.name == "watch"}
+
+    watch = {"type": "nodes", "args": ["true"]}
+    with agent(lambda number, path: (200, b"[]")) as fake:
+        watchers = Watchers(fake.address, 0.0)
+        first = threads_of(watch)
+        unchanged = threads_of(watch)
+        changed = threads_of(watch | {"args": ["true", "again"]})
+        watchers.replace([])
+    assert (len(first), len(unchanged), len(changed)) == (1, 0, 1)
+
+
+def test_a_hanging_handler_does_not_block_its_replacement(tmp_path: Path) -> None:
+    ids = [str(uuid.uuid4())]
+    started, pipe, log = tmp_path / "started", tmp_path / "pipe", tmp_path / "log"
+    os.mkfifo(pipe)
+
+    def events(number: int, path: str) -> Reply:
+        return 200, json.dumps([{"ID": id, "AgeSeconds": 0} for id in ids]).encode()
+
+    with agent(events) as fake:
+        watchers = Watchers(fake.address, 0.0)
+        watchers.replace(parse_watches(of({"type": "event", "handler": f"touch {started}; cat {pipe}"})))
+        wait_until(started.exists)
+        try:
+            ids.append(str(uuid.uuid4()))
+            watchers.replace(parse_watches(of({"type": "event", "handler": f"cat >> {log}"})))
+            wait_until(lambda: log.exists() and log.read_text().endswith("\n"))
+        finally:
+            watchers.replace([])
+            pipe.write_text("")
+    assert json.loads(log.read_text()) == [{"ID": ids[1]}]
+
+
+def test_a_watch_on_events_begins_as_soon_as_the_agent_listens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    changes = Mock(side_effect=cycle([AgentDown("refused"), [(1, [])]]))
+    monkeypatch.setattr("cli.commands.agent.watches.watch_changes", changes)
+    monkeypatch.setattr("cli.commands.agent.watches.RETRY_S", 3600)
+    watchers = Watchers("unused:1", 0.0)
+    watchers.replace(parse_watches(of({"type": "event", "args": ["touch", str(tmp_path / "ran")]})))
+    wait_until((tmp_path / "ran").exists)
+    watchers.replace([])

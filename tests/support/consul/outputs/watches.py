@@ -5,6 +5,7 @@ Consul offers ``connect_roots`` and ``connect_leaf`` only in its Go library, so 
 
 from __future__ import annotations
 
+import base64
 import json
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -15,6 +16,7 @@ from aiohttp.http import SERVER_SOFTWARE
 from tests.support.consul.outputs.agent import Agent, agent
 from tests.support.consul.outputs.comparison import Deliberate, Recording, Subject
 from tests.support.consul.outputs.handlers import Handler, http_handlers
+from tests.support.nodes.dev_agent import LICTOR
 from tests.support.promises import wait_until
 
 _WATCHES: dict[str, tuple[dict[str, Any], str, str | None]] = {
@@ -61,8 +63,11 @@ def record(program: Sequence[str], directory: Path) -> Recording:
             _change(server)
             take("change", has_changed=True)
             skip()
-            server.reload(config | {"services": [_CHANGED_DB]})
+            added = {"type": "key", "key": "other", "args": ["true"]}
+            config = {"watches": [*watches, added], "services": [_CHANGED_DB]}
+            server.reload(config)
             take("reload", has_changed=True)
+            recording["reload of the same watches"] = _values_after_reload(server, config, handlers["key", "http"])
             server.stop()
             skip()
             server.start()
@@ -81,6 +86,15 @@ def _change(server: Agent) -> None:
     ]
     node = {"Node": "external", "Address": "192.0.2.1"}
     server.call("PUT", "catalog/register", node | {"Service": service, "Checks": checks})
+
+
+def _values_after_reload(server: Agent, config: dict[str, Any], handler: Handler) -> list[str]:
+    """Reload, change the key, and return the values that its handler gets."""
+    server.reload(config)
+    runs = [] if server.program == LICTOR else handler.take()  # otherwise Consul's run could see the next value
+    server.call("PUT", "kv/app/a?flags=7", b"two")
+    runs += handler.take(base64.b64encode(b"two").decode())
+    return [base64.b64decode(json.loads(run)["Value"]).decode() for run in runs]
 
 
 def _handler_fields(kind: str, handler: Handler, url: str) -> dict[str, Any]:
@@ -145,6 +159,12 @@ SUBJECT = Subject(
     "watches",
     record,
     deliberate=(
+        Deliberate(
+            "A reload that changes no watch runs no handler. Consul runs each one again with the current state.",
+            "A handler may deploy or restart a service, or reload the agent itself.",
+            "reload of the same watches",
+            lambda values: [value for value in values if value != "one"],
+        ),
         Deliberate(
             "A watch passes checks as the HTTP API returns them: `Definition` omits empty fields, and `Interval` and "
             "`Timeout` are present.",
