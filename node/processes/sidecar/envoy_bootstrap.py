@@ -16,6 +16,7 @@ from node.host.pipes import is_pipe
 from node.host.text_files import NotText, read_text
 from node.processes.sidecar.envoy_tags import stats_tags
 from node.processes.sidecar.errors import SidecarError
+from raftstate.model.proxy.settings import CONSUL_METRIC_NAMES
 from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 
 CONNECTIONS_MAX = 40_000
@@ -241,7 +242,8 @@ def _statistics(registration: Mapping[str, Any], datacenter: str, config: Mappin
     if stats_config := _json_object(config, "envoy_stats_config_json"):
         settings["stats_config"] = stats_config
     else:
-        tags = stats_tags(registration, datacenter, config.get("envoy_stats_tags"))
+        consul_names = config.get("envoy_metric_names") == CONSUL_METRIC_NAMES
+        tags = stats_tags(registration, datacenter, config.get("envoy_stats_tags"), consul_names=consul_names)
         settings["stats_config"] = {"stats_tags": tags, "use_all_default_tags": True}
     return settings
 

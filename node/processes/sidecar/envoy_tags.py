@@ -12,6 +12,7 @@ Consul's   ``cluster.[SUBSET.]SERVICE.default.DATACENTER.internal.ID.consul.``, 
 =========  ==========================================================================================
 
 The agent uses the last form with ``envoy_metric_names = "consul"`` (:mod:`node.api.envoy.metric_names`).
+Only then do the patterns cover it, because Envoy's main thread tries each pattern on each metric of a new cluster.
 """
 
 from __future__ import annotations
@@ -33,21 +34,32 @@ _DOMAIN = rf"\.{_PART}\.consul\."
 _SCOPE = rf"{_PART}\.(?:internal|external)"
 _CONSUL_SERVICE = rf"{_PART}\.default\.{_SCOPE}{_DOMAIN}"
 _TO_SCOPE = rf"{_SUBSET}{_PART}\.default\."
-_BEFORE_VALUE = {
-    "service_subset": rf"{_ROUTED}(?={_PART}\.{_ROUTED_SERVICE})|(?={_PART}\.{_CONSUL_SERVICE})",
-    "namespace": rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE}){_PART}\.|{_SUBSET}(?={_CONSUL_SERVICE}){_PART}\.",
-    "datacenter": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}(?!external\.)|{_TO_SCOPE}(?={_PART}\.internal{_DOMAIN})",
-    "peer": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}external\.|{_TO_SCOPE}(?={_PART}\.external{_DOMAIN})",
+_BEFORE_ROUTED_VALUE = {
+    "service": rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE})",
+    "service_subset": rf"{_ROUTED}(?={_PART}\.{_ROUTED_SERVICE})",
+    "namespace": rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE}){_PART}\.",
+    "datacenter": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}(?!external\.)",
+    "peer": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}external\.",
+}
+"""By destination tag: what precedes its value in a routed name."""
+_BEFORE_CONSUL_VALUE = {
+    "service": rf"{_SUBSET}(?={_CONSUL_SERVICE})",
+    "service_subset": rf"(?={_PART}\.{_CONSUL_SERVICE})",
+    "namespace": rf"{_SUBSET}(?={_CONSUL_SERVICE}){_PART}\.",
+    "datacenter": rf"{_TO_SCOPE}(?={_PART}\.internal{_DOMAIN})",
+    "peer": rf"{_TO_SCOPE}(?={_PART}\.external{_DOMAIN})",
     "routing_type": rf"{_TO_SCOPE}(?={_SCOPE}{_DOMAIN}){_PART}\.",
     "trust_domain": rf"{_TO_SCOPE}{_SCOPE}\.(?={_PART}\.consul\.)",
 }
-"""By destination tag: what precedes its value, in each form that has one."""
+"""The same for a name in Consul's form."""
 _TARGET = rf"^cluster\.()({_TO_SCOPE}{_PART})\.(?:internal|external){_DOMAIN}"
 _FULL_TARGET = rf"^cluster\.(({_TO_SCOPE}{_SCOPE}\.{_PART})\.consul\.)"
 """The only pattern that cuts. It removes the whole of a name in Consul's form."""
 
 
-def stats_tags(registration: Mapping[str, Any], datacenter: str, configured: object) -> list[Tag]:
+def stats_tags(
+    registration: Mapping[str, Any], datacenter: str, configured: object, *, consul_names: bool = False
+) -> list[Tag]:
     """Return a sidecar's tags. ``configured`` is ``envoy_stats_tags``. Raises SidecarError.
 
     The first tag of each name is kept, because Prometheus rejects a whole page if a series repeats a label.
@@ -56,7 +68,7 @@ def stats_tags(registration: Mapping[str, Any], datacenter: str, configured: obj
     tags = [
         *_configured_tags(configured),
         *_source_tags(proxy["DestinationServiceName"], datacenter),
-        *_destination_tags(proxy),
+        *_destination_tags(proxy, consul_names=consul_names),
     ]
     by_label: dict[str, Tag] = {}
     for tag in tags:
@@ -86,16 +98,17 @@ def _source_tags(service: str, datacenter: str) -> list[Tag]:
     return [{"tag_name": name, "fixed_value": value} for name, value in values.items() if value]
 
 
-def _destination_tags(proxy: Mapping[str, Any]) -> list[Tag]:
+def _destination_tags(proxy: Mapping[str, Any], *, consul_names: bool) -> list[Tag]:
     plain, service = _plain_upstream(proxy)
-    before_service = rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE})|{_SUBSET}(?={_CONSUL_SERVICE})|{plain}"
-    patterns = {
-        "destination.service": rf"^cluster\.()(?:{before_service})({service})",
-        **{f"destination.{name}": rf"^cluster\.()(?:{start})({_PART})" for name, start in _BEFORE_VALUE.items()},
-        "destination.target": _TARGET,
-        "destination.full_target": _FULL_TARGET,
-        "upstream.service": rf"^(?:tcp|http)\.(){plain}({service})",
-    }
+    forms = [_BEFORE_ROUTED_VALUE, _BEFORE_CONSUL_VALUE if consul_names else {}, {"service": plain}]
+    patterns = {}
+    for name in _BEFORE_CONSUL_VALUE:
+        if before := "|".join(form[name] for form in forms if name in form):
+            value = service if name == "service" else _PART
+            patterns[f"destination.{name}"] = rf"^cluster\.()(?:{before})({value})"
+    if consul_names:
+        patterns |= {"destination.target": _TARGET, "destination.full_target": _FULL_TARGET}
+    patterns["upstream.service"] = rf"^(?:tcp|http)\.(){plain}({service})"
     return [{"tag_name": f"consul.{name}", "regex": pattern} for name, pattern in patterns.items()]
 
 

@@ -27,6 +27,7 @@ ROUTED = {"service": "api", "namespace": "default"}
 OWN_NAMES: dict[str, dict[str, str]] = {
     "local_app": {},
     "zipkin.service.dc1.consul": {},
+    "jaeger.default.dc1.internal.id.consul": {},
     "upstream:db": {},
     "upstream:grpc authorization by opa": {},
     "upstream:api": {"service": "api"},
@@ -81,7 +82,8 @@ def test_the_tags_only_add_labels(tmp_path: Path) -> None:
 
 @pytest.mark.external
 def test_consuls_name_of_a_peers_service_becomes_labels(tmp_path: Path) -> None:
-    series = dict(series_of(tmp_path, ["api.default.eu.external.id.consul"], stats_tags(REGISTRATION, "dc1", None)))
+    tags = stats_tags(REGISTRATION, "dc1", None, consul_names=True)
+    series = dict(series_of(tmp_path, ["api.default.eu.external.id.consul"], tags))
     assert destination(series["envoy_cluster_upstream_rq_total"]) == ROUTED | {
         "peer": "eu",
         "routing_type": "external",
