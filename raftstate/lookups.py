@@ -2,6 +2,7 @@
 
 ``getaddrinfo`` blocks, and cannot be cancelled. Event loops run it on a few shared threads, which they join at exit.
 Here each name has a daemon thread of its own, and callers that ask for the same name meanwhile share its result.
+One lost packet costs the resolver seconds, so a later caller asks once more, and the first result counts for all.
 
 Never pass a hostname to an event loop or to aiohttp's default resolver. Call `resolve` or `connect_in_turn` instead.
 """
@@ -17,6 +18,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+ASK_AGAIN_AFTER_S = 0.25
 HANGING_AFTER_S = 1.0
 HANGING_MAX = 256
 """While more names than this hang, the lookup of a new name fails at once."""
@@ -34,10 +36,11 @@ class TooManyLookups(socket.gaierror):
 
 
 class _Lookup:
-    """A call of ``getaddrinfo`` that has not returned yet."""
+    """One or two calls of ``getaddrinfo``, of which none has returned yet."""
 
     def __init__(self, started_at: float) -> None:
         self.started_at = started_at
+        self.is_repeated = False
         self.waiters: set[asyncio.Future[list[Address]]] = set()
 
 
@@ -61,7 +64,15 @@ class _Lookups:
     async def addresses(self, name: str, flags: int) -> list[Address]:
         """Return the name's addresses, with port 0. Raises OSError."""
         loop = asyncio.get_running_loop()
-        lookup = self._by_name.get(name, {}).get(flags) or self._start(loop, name, flags)
+        lookup = self._by_name.get(name, {}).get(flags)
+        if lookup is None:
+            lookup = _Lookup(loop.time())
+            self._start(loop, name, flags, lookup)
+            self._by_name.setdefault(name, {})[flags] = lookup
+        elif not lookup.is_repeated and loop.time() - lookup.started_at >= ASK_AGAIN_AFTER_S:
+            lookup.is_repeated = True
+            with suppress(TooManyLookups):  # the first call may still return
+                self._start(loop, name, flags, lookup)
         waiter: asyncio.Future[list[Address]] = loop.create_future()
         lookup.waiters.add(waiter)
         try:
@@ -73,26 +84,25 @@ class _Lookups:
         cutoff = asyncio.get_running_loop().time() - HANGING_AFTER_S
         return sum(any(item.started_at <= cutoff for item in lookups.values()) for lookups in self._by_name.values())
 
-    def _start(self, loop: asyncio.AbstractEventLoop, name: str, flags: int) -> _Lookup:
+    def _start(self, loop: asyncio.AbstractEventLoop, name: str, flags: int, lookup: _Lookup) -> None:
         try:
-            threading.Thread(target=self._run, args=(loop, name, flags), name="lookup", daemon=True).start()
+            threading.Thread(target=self._run, args=(loop, name, flags, lookup), name="lookup", daemon=True).start()
         except RuntimeError as error:  # the process is at its limit of threads
             raise TooManyLookups(socket.EAI_AGAIN, f"cannot resolve {name[:300]}: {error}") from None
-        lookup = _Lookup(loop.time())
-        self._by_name.setdefault(name, {})[flags] = lookup
-        return lookup
 
-    def _run(self, loop: asyncio.AbstractEventLoop, name: str, flags: int) -> None:
+    def _run(self, loop: asyncio.AbstractEventLoop, name: str, flags: int, lookup: _Lookup) -> None:
         result: list[Address] | Exception
         try:
             result = _ask_system(name, flags)
         except Exception as error:  # noqa: BLE001 - it is raised in each waiter
             result = error
         with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(self._finish, name, flags, result)
+            loop.call_soon_threadsafe(self._finish, name, flags, lookup, result)
 
-    def _finish(self, name: str, flags: int, result: list[Address] | Exception) -> None:
-        lookup = self._by_name[name].pop(flags)
+    def _finish(self, name: str, flags: int, lookup: _Lookup, result: list[Address] | Exception) -> None:
+        if self._by_name.get(name, {}).get(flags) is not lookup:
+            return  # its other call was first
+        del self._by_name[name][flags]
         if not self._by_name[name]:
             del self._by_name[name]
         for waiter in lookup.waiters:
@@ -116,9 +126,11 @@ async def resolve(host: str, port: int = 0, *, is_server: bool = False, flags: i
     if not 0 <= port <= 65535:
         raise OSError(errno.EINVAL, f"{port} is not a valid port")
     if family := _family_of(host):
-        if "%" not in host:
-            return [(family, (host, port))]
-        addresses = _ask_system(host, socket.AI_NUMERICHOST)  # it converts the zone to a number
+        ip, _, zone = host.partition("%")
+        if not zone:
+            return [(family, (ip, port))]
+        index = zone if zone.isdigit() else socket.if_nametoindex(zone)  # glibc takes names only if link-local
+        addresses = _ask_system(f"{ip}%{index}", socket.AI_NUMERICHOST)
     else:
         addresses = await _look_up(host, is_server, flags)
     return [(family, (address[0], port, *address[2:])) for family, address in addresses]

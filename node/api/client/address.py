@@ -18,8 +18,8 @@ HTTP_PORT = 8500
 HTTPS_PORT = 8501
 
 LOOKUP_WAIT_S = 0.5
-_LAST_IPS: dict[str, str] = {}
-"""By host: the address of the last connection."""
+_LAST_IPS: dict[str, list[str]] = {}
+"""By host: the result of the last lookup that has succeeded."""
 
 
 class AgentAddress(NamedTuple):
@@ -124,27 +124,47 @@ def _invalid_address(text: str, reason: str) -> UsageError:
 
 
 def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
-    """While DNS is slow, connect to the host's last address. A proxy could otherwise neither deregister nor stop."""
-    last_ip = _LAST_IPS.get(host, host)
-    target = last_ip if last_ip == host or _lookup_hangs(host) else host
-    sock = socket.create_connection((target, port), timeout_s)
-    with suppress(OSError):  # it may be reset already, which the request reports
-        _LAST_IPS[host] = sock.getpeername()[0]
-    return sock
+    *others, last = _ips_of(host)
+    for ip in others:
+        with suppress(OSError):
+            return socket.create_connection((ip, port), timeout_s)
+    return socket.create_connection((last, port), timeout_s)
 
 
-def _lookup_hangs(host: str) -> bool:
-    """Commands cannot afford to import asyncio, and with it `raftstate.lookups`."""
+def _ips_of(host: str) -> list[str]:
+    """While DNS is slow, return the host's last addresses. A proxy could otherwise neither deregister nor stop."""
+    if host not in _LAST_IPS:
+        _look_up(host)
+    elif _LAST_IPS[host] != [host]:
+        _look_up_briefly(host)
+    return _LAST_IPS[host]
+
+
+def _look_up(host: str) -> None:
+    ips = []
+    for *_, (ip, _port, *ipv6_fields) in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
+        zone = ipv6_fields[1] if ipv6_fields else 0
+        ips.append(f"{ip}%{zone}" if zone else str(ip))
+    _LAST_IPS[host] = ips
+
+
+def _look_up_briefly(host: str) -> None:
+    """A late result serves the next connection. Commands cannot afford to import asyncio for `raftstate.lookups`."""
     import threading
 
-    def look_up() -> None:
-        with suppress(OSError):
-            socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    errors: list[OSError] = []
 
-    thread = threading.Thread(target=look_up, name="lookup", daemon=True)
+    def run() -> None:
+        try:
+            _look_up(host)
+        except OSError as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=run, name="lookup", daemon=True)
     thread.start()
     thread.join(LOOKUP_WAIT_S)
-    return thread.is_alive()
+    if errors:
+        raise errors[0]
 
 
 def _connect_unix(path: str, timeout_s: float) -> socket.socket:

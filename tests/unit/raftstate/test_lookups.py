@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -19,7 +20,7 @@ from proxy.http_client.errors import NotSent
 from proxy.http_client.policy import Policy
 from raftstate import lookups
 from raftstate.lookups import HANGING_MAX, NAMES_MAX, TooManyLookups, connect_in_turn, ip_of, resolve
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, wait_until
 
 FOUND = [(socket.AF_INET, ("127.0.0.1", 80))]
 
@@ -54,6 +55,7 @@ async def system(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[System]:
     system = System()
     monkeypatch.setattr(socket, "getaddrinfo", system.getaddrinfo)
     monkeypatch.setattr(lookups, "HANGING_AFTER_S", 0.0)
+    monkeypatch.setattr(lookups, "ASK_AGAIN_AFTER_S", 3600.0)
     yield system
     await system.recover()
 
@@ -100,6 +102,24 @@ async def test_callers_share_a_lookup_even_after_one_gives_up(system: System) ->
     assert system.asked == ["db.silent"] * 2, "results are not cached"
 
 
+async def test_a_lost_query_does_not_delay_later_callers(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lookups, "ASK_AGAIN_AFTER_S", 0.0)
+    await system.hang(1)
+    await asyncio.to_thread(wait_until, lambda: system.asked)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *args, **options: system.getaddrinfo("db.example", *args))
+    async with asyncio.timeout(PATIENCE_S):
+        assert await resolve("0.silent", 80) == FOUND
+
+
+async def test_a_hanging_name_has_two_threads_at_most(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lookups, "ASK_AGAIN_AFTER_S", 0.0)
+    threads = threading.active_count()
+    for _ in range(5):
+        await system.hang(1)
+    assert threading.active_count() <= threads + 2
+    assert await system.recover() == [FOUND] * 5
+
+
 async def test_each_address_is_tried_in_turn(system: System) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -108,8 +128,9 @@ async def test_each_address_is_tried_in_turn(system: System) -> None:
         writer.close()
 
 
-async def test_a_link_local_address_keeps_its_zone() -> None:
-    assert [ip_of(address) for address in await resolve("fe80::1%lo")] == ["fe80::1%1"]
+@pytest.mark.parametrize("ip", ["fe80::1", "fd00::1"])
+async def test_an_address_keeps_its_zone(ip: str) -> None:
+    assert [ip_of(address) for address in await resolve(f"{ip}%lo")] == [f"{ip}%1"]
 
 
 @pytest.mark.parametrize(("host", "port"), [("a" * 70, 80), ("a..b", 80), ("127.0.0.1", 65536)])
@@ -137,6 +158,30 @@ def test_the_blocking_client_uses_the_last_address_while_a_lookup_hangs(monkeypa
         with address.connect(TlsSettings(), PATIENCE_S) as connection:
             assert connection.getpeername() == server.getsockname()
         responds.set()
+
+
+def test_the_blocking_client_follows_a_name_whose_lookups_are_all_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = socket.getaddrinfo
+    ips = ["127.0.0.1"]
+
+    def getaddrinfo(host: str, *args: Any, **options: Any) -> list[Any]:
+        if host != "moving.example":
+            return real(host, *args, **options)
+        time.sleep(0.02)
+        return [info for ip in ips for info in real(ip, *args, **options)]
+
+    def peer() -> str:
+        with address.connect(TlsSettings(), PATIENCE_S) as connection:
+            return str(connection.getpeername()[0])
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("node.api.client.address.LOOKUP_WAIT_S", 0.0)
+    with socket.create_server(("127.0.0.1", 0)) as first:
+        address = AgentAddress("http", "moving.example", first.getsockname()[1])
+        assert peer() == "127.0.0.1"
+    with socket.create_server(("127.0.0.3", address.port)):
+        ips[:] = ["127.0.0.2", "127.0.0.3"]
+        wait_until(peer, equals="127.0.0.3", ignoring=(ConnectionRefusedError,))
 
 
 def test_a_process_exits_while_a_lookup_hangs() -> None:
