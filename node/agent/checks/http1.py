@@ -33,6 +33,8 @@ _METHODS_WITH_BODY = ("POST", "PUT", "PATCH")
 """They get a Content-Length even without a body, as in Go. Some servers otherwise respond with 411."""
 _SAME_HOST_HEADERS = frozenset({"host", "authorization", "cookie"})
 """Headers that are not sent to another host after a redirect."""
+_CERTIFICATE_REJECTIONS = (400, 401, 403, 495)
+"""For a certificate from an unknown CA, nginx responds with 400 or 495, and Kubernetes' API server with 401."""
 
 
 class Response(NamedTuple):
@@ -111,9 +113,9 @@ def _redirected(target: Target, location: str) -> Target:
 
 
 async def _exchange_over_tls(exchange: Callable[[CheckTls], Awaitable[Response]], tls: CheckTls) -> Response:
-    """Like `CheckTls.attempt`, but also for nginx, which rejects a certificate with a 400 after the handshake."""
+    """Like `CheckTls.attempt`, but also for a server that rejects the certificate with a status."""
     response = await tls.attempt(exchange)
-    if response.status == 400 and tls.key_pair is not None:
+    if response.status in _CERTIFICATE_REJECTIONS and tls.key_pair is not None:
         with contextlib.suppress(OSError):
             anonymous_response = await exchange(tls.anonymous)
             if anonymous_response.status < 400:

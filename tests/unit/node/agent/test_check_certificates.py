@@ -64,12 +64,13 @@ async def test_a_redirect_back_to_the_first_host_gets_no_certificate(ca: HostCa)
     assert [request["certificate"] for request in target.received] == ["agent", "", ""]
 
 
-async def test_a_server_that_rejects_an_optional_certificate_with_a_400_passes(ca: HostCa) -> None:
-    def like_nginx(connection: socket.socket, record: Callable[[Message], None]) -> None:
+@pytest.mark.parametrize("status", [400, 401, 403, 495])
+async def test_a_server_that_rejects_an_optional_certificate_with_a_status_passes(ca: HostCa, status: int) -> None:
+    def rejecting(connection: socket.socket, record: Callable[[Message], None]) -> None:
         assert isinstance(connection, ssl.SSLSocket)
-        http1("HTTP/1.1 400 Bad Request\r\n\r\n" if connection.getpeercert() else OK)(connection, record)
+        http1(f"HTTP/1.1 {status} No\r\n\r\n" if connection.getpeercert() else OK)(connection, record)
 
-    with tcp_target(like_nginx, server_tls(ca, ssl.CERT_OPTIONAL)) as target:
+    with tcp_target(rejecting, server_tls(ca, ssl.CERT_OPTIONAL)) as target:
         assert (await check(target.port, agent_tls(ca))).status == PASSING
 
 
