@@ -9,7 +9,7 @@ from node.api.client.errors import Rejected
 from node.migration.clusters import Consul, Lictor
 from node.migration.errors import MigrationError
 from node.migration.importing.write import write_node
-from node.migration.mirror.members import prune_members
+from node.migration.mirror.members import Members
 from node.migration.mirror.nodes import (
     Origin,
     as_shared,
@@ -68,6 +68,7 @@ class CatalogMirror:
     ) -> list[str]:
         """Run one round, and return what could not be copied. ``consul`` gets the writes. Raises UserFacingError."""
         problems = []
+        members = Members(servers.servers)
         shared = shared_servers(ours, catalog.nodes)
         originals = {copy_name(name): as_shared(catalog.nodes[name]) for name in sorted(shared)}
         originals |= {name: whole for name, whole in catalog.nodes.items() if name not in shared}
@@ -76,7 +77,7 @@ class CatalogMirror:
             theirs = originals.get(name)
             try:
                 problems += self.copy_to_lictor(name, ours.get(name), theirs, catalog.index)
-                _copy_to_consul(servers, consul, theirs.node.node if theirs else name, ours.get(name), theirs)
+                _copy_to_consul(members, consul, theirs.node.node if theirs else name, ours.get(name), theirs)
             except Rejected as error:
                 problems.append(f"node {name}: {error}")
         return problems
@@ -103,7 +104,7 @@ def _agent_status(whole: WholeNode | None) -> str:
 
 
 def _copy_to_consul(
-    servers: Consul, consul: ApiClient, name: str, ours: WholeNode | None, theirs: WholeNode | None
+    members: Members, consul: ApiClient, name: str, ours: WholeNode | None, theirs: WholeNode | None
 ) -> None:
     desired = copy_for_consul(ours) if ours is not None and _agent_status(ours) else None
     existing = copy_for_consul(theirs) if theirs is not None and origin_of(theirs) is Origin.COPY else None
@@ -113,17 +114,17 @@ def _copy_to_consul(
         if existing is not None:
             remove_copy(consul, name)
         return
-    if existing is None and not (_agent_status(ours) == PASSING and _free_name(servers, consul, name, theirs)):
+    if existing is None and not (_agent_status(ours) == PASSING and _free_name(members, consul, name, theirs)):
         return
     if existing is None or existing.fields != desired.fields:
         write_node(consul, existing, desired)
 
 
-def _free_name(servers: Consul, consul: ApiClient, name: str, theirs: WholeNode | None) -> bool:
+def _free_name(members: Members, consul: ApiClient, name: str, theirs: WholeNode | None) -> bool:
     """Remove what remains of a host's Consul agent, one step per round. Return whether the name is free."""
     if theirs is not None and origin_of(theirs) is Origin.EXTERNAL:
         raise Rejected("an external node in Consul has the name of this Lictor host: rename one of them", 409)
-    if prune_members(servers.servers, {name}):
+    if members.prune({name}):
         return False
     if theirs is not None:
         consul.catalog.deregister(name)

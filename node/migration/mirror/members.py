@@ -7,6 +7,7 @@ copy. A server can miss the gossip about a removal, and any server can become th
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import cached_property
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -16,18 +17,28 @@ from raftstate.user_errors import UserFacingError
 MEMBER_ALIVE = 1
 
 
-def prune_members(servers: Sequence[ApiClient], names: Collection[str]) -> set[str]:
-    """Remove these members from each server that responds, unless one of the servers sees them alive.
+class Members:
+    """The servers' member lists in one round. They are read at most once, because a silent server takes seconds."""
 
-    Return the names that a server still listed. Raises UserFacingError.
-    """
-    lists = _member_lists(servers)
-    listed = {name for name in names if any(name in statuses for statuses in lists.values())}
-    alive = {name for name in listed if any(statuses.get(name) == MEMBER_ALIVE for statuses in lists.values())}
-    for server, statuses in lists.items():
-        for name in sorted((listed - alive) & statuses.keys()):
-            _prune(server, name)
-    return listed
+    def __init__(self, servers: Sequence[ApiClient]) -> None:
+        self._servers = servers
+
+    @cached_property
+    def _lists(self) -> dict[ApiClient, dict[str, int]]:
+        return _member_lists(self._servers)
+
+    def prune(self, names: Collection[str]) -> set[str]:
+        """Remove these members from each server that responds, unless one of the servers sees them alive.
+
+        Return the names that a server still listed. Raises UserFacingError.
+        """
+        lists = self._lists
+        listed = {name for name in names if any(name in statuses for statuses in lists.values())}
+        alive = {name for name in listed if any(statuses.get(name) == MEMBER_ALIVE for statuses in lists.values())}
+        for server, statuses in lists.items():
+            for name in sorted((listed - alive) & statuses.keys()):
+                _prune(server, name)
+        return listed
 
 
 def _member_lists(servers: Sequence[ApiClient]) -> dict[ApiClient, dict[str, int]]:

@@ -15,7 +15,7 @@ from node.api.client.idle_connections import IdleConnections
 from node.backend.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import prune_members
+from node.migration.mirror.members import Members
 from node.migration.mirror.nodes import Origin, incomplete_copies
 from node.migration.mirror.settings import SettingsMirror
 from proxy.logs.console import one_line
@@ -67,7 +67,7 @@ def _keep_pruning(consul: Consul, lictor: Lictor, stop: threading.Event) -> None
         with suppress(UserFacingError):  # the rounds report it if a cluster is unavailable
             status = lictor.status()
             if status.migration is not None and status.migration.phase is Phase.RUNNING and status.lictor_hosts:
-                prune_members(consul.servers, status.report(Part.CATALOG).copied_hosts)
+                Members(consul.servers).prune(status.report(Part.CATALOG).copied_hosts)
 
 
 class _PartRunner:

@@ -9,12 +9,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.api.client.errors import Rejected
+from node.api.client.errors import NoAgent, Rejected
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import prune_members
+from node.migration.mirror.members import Members
 from node.migration.mirror.tokens import copy_tokens
 from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
@@ -119,6 +119,17 @@ def test_a_moved_host_is_copied_only_once_no_server_lists_its_former_member() ->
     assert [path for path, _ in catalogs.mirror()] == [REGISTER]
 
 
+def test_a_round_waits_only_once_for_a_silent_server_however_many_hosts_move() -> None:
+    catalogs = Catalogs()
+    silent = FakeConsul()
+    silent.get = Mock(side_effect=NoAgent("timed out"))
+    catalogs.consul.servers.append(silent)
+    for name in ("h1", "h2", "h3"):
+        catalogs.lictor.log.node(name)
+    assert [path for path, _ in catalogs.mirror()] == [REGISTER] * 3
+    assert silent.get.call_count == 1
+
+
 def test_a_server_that_was_unreachable_at_a_move_is_pruned_later() -> None:
     consul, lictor, late = FakeConsul(), FakeLictor(), FakeConsul()
     consul.servers.append(late)
@@ -134,14 +145,14 @@ def test_a_rejected_prune_is_an_error_unless_gossip_was_first() -> None:
     server.bodies[MEMBERS] = LEFT
     server.put = Mock(side_effect=Rejected("Permission denied", 403))
     with pytest.raises(Rejected):
-        prune_members([server], {"h1"})
+        Members([server]).prune({"h1"})
 
     def already_pruned(*request: object, **options: object) -> None:
         server.bodies[MEMBERS] = []
         raise Rejected("No node found", 500)
 
     server.put = already_pruned
-    assert prune_members([server], {"h1"}) == {"h1"}
+    assert Members([server]).prune({"h1"}) == {"h1"}
 
 
 def test_the_failure_and_the_deletions_of_a_lictor_host_reach_consul() -> None:
