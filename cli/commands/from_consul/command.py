@@ -29,7 +29,7 @@ from node.api.desired_state.plan import Change
 from node.migration.importing.archive import is_snapshot, read_snapshot
 from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.hidden import HIDDEN_REASON
-from node.migration.importing.importer import Importer, Report, require_lictor
+from node.migration.importing.importer import Importer, Problem, Report, require_lictor
 from node.migration.importing.lost_permissions import Loss
 from node.migration.importing.read import Source, read_unsupported
 from node.migration.importing.rows import Skipped
@@ -186,7 +186,7 @@ def _watch(args: Args, old: Api, importer: Importer) -> int:
     return _repeat(importer.step, interval_s)
 
 
-def _repeat(step: Callable[[], tuple[list[Change], Sequence[Skipped | Loss]]], interval_s: float) -> int:
+def _repeat(step: Callable[[], tuple[list[Change], Sequence[Problem]]], interval_s: float) -> int:
     """Run passes until the command is interrupted."""
     try:
         while True:
@@ -204,12 +204,12 @@ def _now() -> str:
     return datetime.datetime.now().astimezone().strftime("%H:%M:%S")
 
 
-def _print_pass(changes: Iterable[Change], problems: Iterable[Skipped | Loss]) -> None:
+def _print_pass(changes: Iterable[Change], problems: Iterable[Problem]) -> None:
     for change in changes:
         echo(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
     for item in problems:
         label = "skipped" if isinstance(item, Skipped) else "warning"
-        echo(Styled(f"{_now()} {label}: {item}", "yellow"))
+        echo(Styled(f"{_now()} {label}: {one_line(item)}", "yellow"))
 
 
 def _report(report: Report, skipped: Sequence[Skipped], *, dry_run: bool) -> None:

@@ -9,6 +9,7 @@ from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import KEY, POLICY, ROLE
+from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.hidden import Presence, Visibility
 from node.migration.importing.lost_permissions import Loss, lost_permissions
 from node.migration.importing.plan import History, absent, compare, without
@@ -31,6 +32,9 @@ _ACL_KINDS = (POLICY, ROLE, TOKEN)
 _LOCKED = "a session in this cluster holds its lock, so it is kept"
 _MAYBE_HIDDEN = "ACLs may hide it, or a part of it, so it is kept unchanged: use a management token"
 _MAYBE_RENAMED = "it may replace a renamed one that could not be read: import again"
+
+Problem = Skipped | Loss | str
+"""A text is a warning."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +89,7 @@ class Importer:
         self._prune = prune
         self._dry_run = dry_run
         self._history = history or History()
-        self._reported: set[Skipped | Loss] = set()
+        self._reported: set[Problem] = set()
 
     def run(self, *, shows_progress: bool = False) -> Report:
         """Run one pass. Raises UserFacingError if a cluster does not respond."""
@@ -110,11 +114,11 @@ class Importer:
         losses = lost_permissions(source, destination, set(map(key_of, skipped)), self._datacenters)
         return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped, losses)
 
-    def step(self) -> tuple[list[Change], list[Skipped | Loss]]:
-        """Run one pass. Return its changes, and the skipped objects and losses that are new since the last one."""
+    def step(self) -> tuple[list[Change], list[Problem]]:
+        """Run one pass. Return its changes, and the problems that are new since the last one."""
         require_lictor(self._new)  # its host may have been rolled back since the previous pass
         report = self.run()
-        problems: list[Skipped | Loss] = [*report.skipped, *report.losses]
+        problems: list[Problem] = [*report.skipped, *report.losses, *external_check_warnings(report.source.rows)]
         new_problems = [item for item in dict.fromkeys(problems) if item not in self._reported]
         self._reported = set(problems)
         return report.changes, new_problems

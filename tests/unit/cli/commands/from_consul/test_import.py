@@ -140,6 +140,20 @@ async def test_a_dry_run_names_the_external_checks_that_agents_will_run(
     assert 'external_checks = "off"' in advice
 
 
+async def test_a_watch_names_each_external_check_once(tmp_path: Path) -> None:
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+        follower = Importer(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        for name in ("db", "cache"):
+            check = {"Name": "up", "Definition": {"HTTP": "http://127.0.0.1:1"}}
+            node = {"Node": name, "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}, "Check": check}
+            assert (await ask(old, "PUT", "/v1/catalog/register", ROOT, json=node))[0] == 200
+            _, warnings = await asyncio.to_thread(follower.step)
+            assert [str(text).split(": ")[0] for text in warnings if "will run" in str(text)] == [
+                f"check up on {name}"
+            ]
+        assert (await asyncio.to_thread(follower.step))[1] == []
+
+
 async def test_queries_keep_their_ids_when_they_are_renamed_or_swapped(tmp_path: Path) -> None:
     async with guarded(tmp_path) as new:
         await ask(new, "POST", "/v1/query", ROOT, json={"Name": "a", "Service": {"Service": "api"}})
