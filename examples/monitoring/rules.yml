@@ -11,7 +11,9 @@ groups:
           action: "Check its log (journalctl -u lictor-agent) and restart it. If the host is gone for good: lictor force-leave NODE"
 
       - alert: LictorNoLeader
-        expr: max by (job, datacenter) (lictor_raft_leader) == 0
+        expr: >-
+          max by (job, datacenter) (lictor_raft_leader) == 0
+          unless max by (job, datacenter) (lictor_raft_leader_known) == 1
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -27,7 +29,7 @@ groups:
           action: "lictor operator autopilot health shows the server that is missing"
 
       - alert: LictorLeaderChanges
-        expr: sum by (job, datacenter) (increase(lictor_raft_role_changes_total{role="leader"}[15m])) > 3
+        expr: sum by (datacenter) (increase(lictor_raft_role_changes_total{role="leader"}[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} Raft leader changes in 15 minutes"

@@ -33,6 +33,27 @@ tests:
               summary: "The loss of one more server stops all writes"
               action: "lictor operator autopilot health shows the server that is missing"
 
+  - name: the servers of one datacenter are scraped by several jobs
+    interval: 1m
+    input_series:
+      - series: lictor_raft_leader{instance="s1", job="rack-1"}
+        values: "1x10"
+      - series: lictor_raft_leader{instance="s2", job="rack-2"}
+        values: "0x10"
+      - series: lictor_raft_leader_known{instance="s2", job="rack-2"}
+        values: "1x5 0x5"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: LictorNoLeader
+        exp_alerts: []
+      - eval_time: 7m  # s2 is cut off
+        alertname: LictorNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, job: rack-2}
+            exp_annotations:
+              summary: "No Raft leader: writes and consistent reads fail"
+              action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
+
   - name: one server enforces a rate limit, and another only reports it
     interval: 1m
     input_series:
