@@ -31,8 +31,11 @@ def never_registered(program: Program, names: Collection[str]) -> list[str]:
     local_names = sorted(name for name in names if "/" not in name)  # the others are a peer's, or Kubernetes accounts
     if not local_names:
         return []
+    servers = [row["http"] for row in program.status() if (row["role"], row["state"]) == ("server", "running")]
+    if not servers:  # a client agent would wait for one
+        return []
     flags = ("-json", "-stale", "-wait=0s", "-prefix=service/", f"-limit={_WRITES_MAX}")
-    done = program.run("history", *flags, check=False)
+    done = program.run("history", *flags, node=servers[0], check=False)
     if done.returncode:
         return []
     history = json.loads(done.stdout)

@@ -292,6 +292,21 @@ def test_mistakes_with_intentions_get_advice(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_mesh_without_a_running_server_closes_without_waiting_for_one(tmp_path):
+    text = """
+import time
+from pytest_lictor import Mesh
+def test_it(tmp_path):
+    with Mesh(tmp_path, servers=1, clients=1) as mesh:
+        mesh.deny("later", "*")
+        mesh.run("cluster kill server-1")
+        started_at = time.monotonic()
+    assert time.monotonic() - started_at < 30, "a client agent waits 40 s for a server"
+"""
+    assert_passes(tmp_path, text)
+
+
+@pytest.mark.slow
 def test_no_process_outlives_a_killed_pytest(tmp_path):
     steps = """
     api.pause()
