@@ -12,7 +12,8 @@ Consul's   ``cluster.[SUBSET.]SERVICE.default.DATACENTER.internal.ID.consul.``, 
 =========  ==========================================================================================
 
 The agent uses the last form with ``envoy_metric_names = "consul"`` (:mod:`node.api.envoy.metric_names`).
-Only then do the patterns cover it, because Envoy's main thread tries each pattern on each metric of a new cluster.
+Otherwise only the service is tagged. Envoy's main thread tries each pattern on each metric of a new cluster, so
+even a pattern that never matches slows down the loading of upstreams.
 """
 
 from __future__ import annotations
@@ -34,14 +35,7 @@ _DOMAIN = rf"\.{_PART}\.consul\."
 _SCOPE = rf"{_PART}\.(?:internal|external)"
 _CONSUL_SERVICE = rf"{_PART}\.default\.{_SCOPE}{_DOMAIN}"
 _TO_SCOPE = rf"{_SUBSET}{_PART}\.default\."
-_BEFORE_ROUTED_VALUE = {
-    "service": rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE})",
-    "service_subset": rf"{_ROUTED}(?={_PART}\.{_ROUTED_SERVICE})",
-    "namespace": rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE}){_PART}\.",
-    "datacenter": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}(?!external\.)",
-    "peer": rf"{_ROUTED}{_SUBSET}{_ROUTED_SERVICE}external\.",
-}
-"""By destination tag: what precedes its value in a routed name."""
+_BEFORE_ROUTED_SERVICE = rf"{_ROUTED}{_SUBSET}(?={_ROUTED_SERVICE})"
 _BEFORE_CONSUL_VALUE = {
     "service": rf"{_SUBSET}(?={_CONSUL_SERVICE})",
     "service_subset": rf"(?={_PART}\.{_CONSUL_SERVICE})",
@@ -51,7 +45,7 @@ _BEFORE_CONSUL_VALUE = {
     "routing_type": rf"{_TO_SCOPE}(?={_SCOPE}{_DOMAIN}){_PART}\.",
     "trust_domain": rf"{_TO_SCOPE}{_SCOPE}\.(?={_PART}\.consul\.)",
 }
-"""The same for a name in Consul's form."""
+"""By destination tag: what precedes its value in a name of Consul's form."""
 _TARGET = rf"^cluster\.()({_TO_SCOPE}{_PART})\.(?:internal|external){_DOMAIN}"
 _FULL_TARGET = rf"^cluster\.(({_TO_SCOPE}{_SCOPE}\.{_PART})\.consul\.)"
 """The only pattern that cuts. It removes the whole of a name in Consul's form."""
@@ -100,7 +94,7 @@ def _source_tags(service: str, datacenter: str) -> list[Tag]:
 
 def _destination_tags(proxy: Mapping[str, Any], *, consul_names: bool) -> list[Tag]:
     plain, service = _plain_upstream(proxy)
-    forms = [_BEFORE_ROUTED_VALUE, _BEFORE_CONSUL_VALUE if consul_names else {}, {"service": plain}]
+    forms = [{"service": _BEFORE_ROUTED_SERVICE}, _BEFORE_CONSUL_VALUE if consul_names else {}, {"service": plain}]
     patterns = {}
     for name in _BEFORE_CONSUL_VALUE:
         if before := "|".join(form[name] for form in forms if name in form):

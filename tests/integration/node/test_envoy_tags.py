@@ -23,7 +23,6 @@ UPSTREAMS = [
 ]
 REGISTRATION = {"Proxy": {"DestinationServiceName": "web", "Upstreams": UPSTREAMS}}
 ADDED = re.compile("consul_|local_cluster")
-ROUTED = {"service": "api", "namespace": "default"}
 OWN_NAMES: dict[str, dict[str, str]] = {
     "local_app": {},
     "zipkin.service.dc1.consul": {},
@@ -34,9 +33,9 @@ OWN_NAMES: dict[str, dict[str, str]] = {
     "upstream:cart-dc1": {"service": "cart"},
     "upstream:a.b": {"service": "a.b"},
     "upstream:c.d.virtual:admin": {"service": "c.d"},
-    "upstream:api-dc2|api.default.default.dc2": ROUTED | {"datacenter": "dc2"},
-    "upstream:db|v1.api/admin.default.default.dc1": ROUTED | {"service_subset": "v1", "datacenter": "dc1"},
-    "upstream:eu|api.default.default.external.eu": ROUTED | {"peer": "eu"},
+    "upstream:api-dc2|api.default.default.dc2": {"service": "api"},
+    "upstream:db|v1.api/admin.default.default.dc1": {"service": "api"},
+    "upstream:eu|api.default.default.external.eu": {"service": "api"},
 }
 """By cluster: its ``consul_destination_`` labels."""
 
@@ -84,7 +83,9 @@ def test_the_tags_only_add_labels(tmp_path: Path) -> None:
 def test_consuls_name_of_a_peers_service_becomes_labels(tmp_path: Path) -> None:
     tags = stats_tags(REGISTRATION, "dc1", None, consul_names=True)
     series = dict(series_of(tmp_path, ["api.default.eu.external.id.consul"], tags))
-    assert destination(series["envoy_cluster_upstream_rq_total"]) == ROUTED | {
+    assert destination(series["envoy_cluster_upstream_rq_total"]) == {
+        "service": "api",
+        "namespace": "default",
         "peer": "eu",
         "routing_type": "external",
         "trust_domain": "id",

@@ -163,15 +163,14 @@ def _without_deprecated(metrics: dict[str, Series]) -> dict[str, Series]:
 
 def _own_names(metrics: dict[str, Series]) -> dict[str, Series]:
     for service, series in metrics.items():
-        lacking = ["routing_type", "trust_domain", "target", "full_target"]
+        lacking = ["namespace", "datacenter", "routing_type", "trust_domain", "target", "full_target"]
         if upstream := _ROUTED_FROM.get(service):
-            subset = series.get("consul_destination_service_subset")
+            subset = series.pop("consul_destination_service_subset", "")
             first, *rest = filter(None, (subset, service, "default", "default", "dc1"))
             series["envoy_cluster_name"] = f"upstream_{upstream}|{first}"
             series["__name__"] = "_".join(("envoy_cluster", *rest, _REQUESTS))
         else:
             series["envoy_cluster_name"] = f"upstream_{service}"
-            lacking += ["namespace", "datacenter"]
         for name in lacking:
             del series[f"consul_destination_{name}"]
     return metrics
