@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.migration import RESTART_CHECK, RESTART_GRACE_S, copy_name
 from raftstate.state.commands import Txn, TxnCheck
-from raftstate.state.migration import awaited_servers
+from raftstate.state.migration import CompletedHandovers, awaited_servers
 from raftstate.state.store import Store
 
 
@@ -45,6 +45,8 @@ class RestartGrace:
 
 
 def _restart_checks(store: Store, servers: Iterable[str]) -> dict[str, Check]:
+    if not store.of(CompletedHandovers).rows:
+        return {}
     keys = {server: (copy_name(server), RESTART_CHECK) for server in awaited_servers(store, servers)}
     return {server: store.checks.rows[key] for server, key in keys.items() if key in store.checks.rows}
 

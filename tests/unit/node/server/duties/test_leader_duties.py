@@ -25,10 +25,11 @@ from raftstate.model.rows.catalog import AWAITED_OUTPUT, AWAITED_S, Check, Node
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for
 from raftstate.model.rows.kv import Session
-from raftstate.model.rows.migration import COPY_OF_META, RESTART_CHECK, RESTART_GRACE_S, copy_name
+from raftstate.model.rows.migration import COPY_OF_META, RESTART_CHECK, RESTART_GRACE_S, HandedOver, copy_name
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
 from raftstate.state.hosts import is_banned
+from raftstate.state.migration import CompletedHandovers
 from tests.support.state.log import Log
 from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
@@ -175,9 +176,11 @@ def announce_restart(server: Server, output: str = str(RESTART_GRACE_S)) -> None
 
 
 @asynccontextmanager
-async def after_handover() -> AsyncIterator[Server]:
+async def after_handover(*, is_real: bool = True) -> AsyncIterator[Server]:
     """``n1`` is a server with the session ``s1``, and has yet to take over from the Consul server on its host."""
     async with leader() as server:
+        if is_real:
+            server.store.of(CompletedHandovers).put("", HandedOver())
         server.members = lambda: [SimpleNamespace(id="n1", address="address-of-n1:8310")]
         server.log.do(c.RegisterNode(Node(COPY, "address-of-n1", meta={COPY_OF_META: "n1"})))
         server.log.do(c.SessionCreate(Session("s1", "n1")))
@@ -225,11 +228,13 @@ async def test_a_ttl_counts_during_that_restart() -> None:
         assert server.health == "passing"
 
 
-@pytest.mark.parametrize("case", ["not announced", "invalid", "interrupted", "another node"])
+@pytest.mark.parametrize("case", ["not announced", "invalid", "interrupted", "another node", "no handover"])
 @in_virtual_time
 async def test_outside_that_restart_a_node_fails_in_seconds(case: str) -> None:
-    async with after_handover() as server:
-        if case == "invalid":
+    async with after_handover(is_real=case != "no handover") as server:
+        if case == "no handover":
+            announce_restart(server)
+        elif case == "invalid":
             announce_restart(server, "soon")
         elif case == "interrupted":  # the copy stays, because the host does not take over
             announce_restart(server, "9999")
