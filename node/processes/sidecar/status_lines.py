@@ -37,6 +37,8 @@ class StatusLines:
         self._registered = True
         self._is_leaving = False
         self._token_error = ""
+        self._was_deregistered = False
+        """As of the last update with a valid token. If so, nobody needs this proxy to get a new token."""
 
     def print_ready(self, config: Configuration, ports: BoundPorts, upstream_addresses: Mapping[str, str]) -> None:
         """Print the proxy's identity and addresses."""
@@ -72,6 +74,8 @@ class StatusLines:
         elif self._is_leaving and not is_leaving and config.registered:
             log_status(f"{self._plan.service_id} is registered again, and accepts calls")
         self._is_leaving = is_leaving
+        if not token_error:
+            self._was_deregistered = is_leaving or not config.registered
         self._print_registration(config.registered, token_error)
         self._print_gateway(config)
         previous = self._upstreams
@@ -85,7 +89,7 @@ class StatusLines:
         if token_error != self._token_error:
             log_status(_token_line(self._plan, token_error) if token_error else "The ACL token is accepted again")
             if not self._plan.shared:  # for an agent that has lost this registration, as a wiped server has
-                RECORDER.report(LOCKED_OUT if token_error else "", service_id)
+                RECORDER.report(LOCKED_OUT if token_error and not self._was_deregistered else "", service_id)
         elif registered and not self._registered:
             log_status(f"{service_id} is registered again, and accepts calls")
         elif self._registered and not registered:
