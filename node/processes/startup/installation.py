@@ -66,6 +66,9 @@ class Installation(ABC):
         """The configuration without the cluster's settings, as of the start or the last reload."""
         return self.load()
 
+    def update_join_digests(self) -> None:  # noqa: B027 - only a Consul configuration has these settings
+        """Follow a reload that has changed one setting. If both have, the next start looks for a move."""
+
     def detect(self) -> bool:
         """Look for a new address of this host; return whether `load` would now differ. Raises ClonedHost."""
         return False

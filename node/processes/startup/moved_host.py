@@ -15,6 +15,7 @@ import uuid
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from enum import Enum, auto
+from ipaddress import ip_address
 from pathlib import Path
 
 from node.agent.servers.clone_guard import COPY_FILE, SOURCE_FILE
@@ -23,6 +24,7 @@ from node.backend.protocol.lineage import JoinDigests
 from node.backend.rpc.client import handshake
 from node.backend.rpc.server_probe import probe_context
 from node.config.auto_join.resolver import JoinAddresses
+from node.config.auto_join.sources import is_source
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name, store_certified_name
 from node.errors import NodeError, UntrustedServer
@@ -48,18 +50,32 @@ class NodeCa(Enum):
     """No server responds."""
 
 
-def digests_of(encrypt: str, retry_join: Iterable[str]) -> JoinDigests:
-    """Return the digests of the two settings. The order of ``retry_join`` does not count."""
-    entries = "\n".join(sorted(set(retry_join)))
+def digests_of(encrypt: str, retry_join: Iterable[str], default_port: int) -> JoinDigests:
+    """Return the digests of the two settings. The order and the spelling of ``retry_join`` do not count."""
+    entries = "\n".join(sorted({_normalized(entry, default_port) for entry in retry_join}))
     key_digest = SharedSecret(encrypt).derive("digest")
     return JoinDigests(key_digest[:8].hex(), hashlib.sha256(entries.encode()).digest()[:8].hex())
+
+
+def _normalized(entry: str, default_port: int) -> str:
+    if is_source(entry):
+        return entry
+    host, port = split_address(entry.lower(), default_port)
+    with suppress(ValueError):
+        host = str(ip_address(host))
+    return f"{host.removesuffix('.')} {port}"
+
+
+def differ_in_both(last: JoinDigests, current: JoinDigests) -> bool:
+    """Whether neither setting is the same."""
+    return last.encrypt != current.encrypt and last.retry_join != current.retry_join
 
 
 def have_both_changed(config: ClusterConfig, node: NodeConfig, current: JoinDigests) -> bool:
     """Whether both settings differ from those with which the agent last followed its cluster. Blocks on disk I/O."""
     lineage_file = TlsFiles(config.tls_dir).lineage(_name_in_certificate(node))
     last = KnownServers({}, None, lineage_file).lineage.join_digests
-    return last is not None and last.encrypt != current.encrypt and last.retry_join != current.retry_join
+    return last is not None and differ_in_both(last, current)
 
 
 class PossibleMove:

@@ -43,12 +43,19 @@ class Agent:
 
     def start(self, **changes):
         self.stop()
+        self.process = AgentProcess(self.log, "-config-file", str(self.configure(**changes)))
+
+    def reload(self, **changes):
+        self.configure(**changes)
+        self.api.put("/v1/agent/reload")
+
+    def configure(self, **changes):
         self.settings |= changes
         config = {"node_name": self.name, "data_dir": str(self.directory), "bind_addr": "127.0.0.1"}
         config |= {"ports": self.ports | {"dns": -1}, "retry_interval": "1s"}
         file = self.log.with_suffix(".json")
         file.write_text(json.dumps(config | self.settings))
-        self.process = AgentProcess(self.log, "-config-file", str(file))
+        return file
 
     def stop(self):
         if self.process is not None:
@@ -183,6 +190,32 @@ def test_settings_with_which_a_host_has_followed_its_cluster_do_not_make_a_wipe_
     server.start(encrypt=key)
     host.start(encrypt=key)
     host.refuses(server)
+
+
+def test_a_reload_of_one_setting_does_not_make_a_wipe_a_move(agents, servers):
+    server = servers("server")
+    host = started_in(server, agents("host"))
+    before = host.lineage()
+    host.reload(**server.joining("localhost"))
+    host.until(lambda: host.lineage() != before)
+    server.stop()
+    shutil.rmtree(server.directory)
+    server.start(encrypt=new_key())
+    host.start(**server.joining("localhost"))
+    host.refuses(server)
+
+
+def test_a_host_moves_although_it_has_reloaded_both_settings_before_its_restart(agents, servers):
+    production = servers("production")
+    production.start()
+    staging = servers("staging")
+    host = started_in(staging, agents("host"))
+    host.reload(**production.joining())
+    before = host.lineage()
+    staging.api.put("/v1/operator/raft/take-hosts")  # the new lineage makes the host save its file
+    host.until(lambda: host.lineage() != before)
+    host.start()
+    host.follows(production)
 
 
 def test_a_host_leaves_a_secured_cluster_with_the_tls_of_the_new_one(agents, servers, tmp_path):
