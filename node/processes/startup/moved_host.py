@@ -20,7 +20,7 @@ from pathlib import Path
 
 from node.agent.servers.clone_guard import COPY_FILE, SOURCE_FILE
 from node.agent.servers.known_servers import CLUSTER_ID_FILE, KnownServers
-from node.backend.protocol.lineage import JoinDigests
+from node.backend.protocol.lineage import JoinDigests, KnownLineage
 from node.backend.rpc.client import handshake
 from node.backend.rpc.server_probe import probe_context
 from node.config.auto_join.resolver import JoinAddresses
@@ -73,8 +73,7 @@ def differ_in_both(last: JoinDigests, current: JoinDigests) -> bool:
 
 def have_both_changed(config: ClusterConfig, node: NodeConfig, current: JoinDigests) -> bool:
     """Whether both settings differ from those with which the agent last followed its cluster. Blocks on disk I/O."""
-    lineage_file = TlsFiles(config.tls_dir).lineage(_name_in_certificate(node))
-    last = KnownServers({}, None, lineage_file).lineage.join_digests
+    last = _saved_lineage(config, node).join_digests
     return last is not None and differ_in_both(last, current)
 
 
@@ -147,8 +146,11 @@ def forget_identity(config: ClusterConfig, node: NodeConfig) -> None:
 def forget_servers(config: ClusterConfig, node: NodeConfig) -> None:
     """Delete what servers have told an agent that has no certificate. Its registrations stay.
 
+    An agent that would still refuse empty servers keeps everything, because its last state has the denials.
     Raises DataDirBusy, OSError.
     """
+    if _saved_lineage(config, node).is_guarded:
+        return
     HostDirectory(config.host_directory).servers.unlink(missing_ok=True)
     if not node.data_dir.exists():
         return
@@ -161,6 +163,10 @@ def forget_servers(config: ClusterConfig, node: NodeConfig) -> None:
             with suppress(FileNotFoundError):
                 shutil.rmtree(directory)
         store_certified_name(node.data_dir, node.name)
+
+
+def _saved_lineage(config: ClusterConfig, node: NodeConfig) -> KnownLineage:
+    return KnownServers({}, None, TlsFiles(config.tls_dir).lineage(_name_in_certificate(node))).lineage
 
 
 def _name_in_certificate(node: NodeConfig) -> str:

@@ -265,6 +265,24 @@ def test_a_host_without_a_certificate_forgets_its_servers(agents, servers):
     assert not any(file.exists() for file in traces)
 
 
+def test_a_host_that_has_lost_only_its_certificate_keeps_its_state_while_it_refuses_empty_servers(agents, servers):
+    server = servers("server")
+    host = started_in(server, agents("host"))
+    assert main(["settings", "set", "-http-addr", server.api.address, "default_intention_policy", "deny"]) == 0
+    settings = host.directory / "data" / host.name / "cluster-settings.json"
+    host.until(lambda: settings.exists() and "deny" in settings.read_text())
+    traces = leave_traces(host)
+    host.stop()
+    (host.directory / "tls" / f"{host.name}.pem").unlink()
+    server.stop()
+    shutil.rmtree(server.directory)
+    server.start()
+    host.start()
+    host.refuses(server)
+    assert "deny" in settings.read_text()
+    assert all(file.exists() for file in traces)
+
+
 def test_rejoin_fails_with_the_token_of_another_cluster_and_names_steps_that_work(tmp_path):
     with set_up_hosts(tmp_path, "staging", "production", "web") as (staging, production, web):
         for server in (staging, production):
