@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.migration import RESTART_CHECK, RESTART_GRACE_S, copy_name
 from raftstate.state.commands import Txn, TxnCheck
-from raftstate.state.migration import CompletedHandovers, awaited_servers
+from raftstate.state.migration import awaited_servers
+from raftstate.state.migration_tables import CompletedHandovers
 from raftstate.state.store import Store
 
 

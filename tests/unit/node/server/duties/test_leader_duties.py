@@ -29,7 +29,7 @@ from raftstate.model.rows.migration import COPY_OF_META, RESTART_CHECK, RESTART_
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
 from raftstate.state.hosts import is_banned
-from raftstate.state.migration import CompletedHandovers
+from raftstate.state.migration_tables import CompletedHandovers
 from tests.support.state.log import Log
 from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
