@@ -11,10 +11,9 @@ import pytest
 from node.host.installation import commit
 from node.version import LICTOR_VERSION
 from tests.packages.artifacts import PYTHON
+from tests.packages.guide_cluster import HOSTS, check_calls
 from tests.packages.guides import INSTALLATION, steps
 from tests.support.system.machines import Machines
-
-HOSTS = ("server-1", "server-2", "server-3", "web", "api")
 
 
 def test_the_wheels_install_without_a_compiler_or_a_network(packages: Path, tmp_path: Path) -> None:
@@ -67,13 +66,6 @@ def test_every_host_comes_back_after_a_reboot(machines: Machines) -> None:
             machine.shell("systemctl start api-app")
         machines.by_name["server-1"].wait_for("lictor operator autopilot health")
         check_calls(machines)
-
-
-def check_calls(machines: Machines) -> None:
-    web = machines.by_name["web"]
-    for port in (21000, 80):
-        assert web.wait_for(f"curl -fsS --max-time 10 localhost:{port}") == "Hello from api\n"
-    assert web.wait_for("getent hosts api.service.consul").split()[0] == machines.by_name["api"].host.address
 
 
 def test_calls_work_after_the_guides_for_upgrade_and_restore(machines: Machines) -> None:

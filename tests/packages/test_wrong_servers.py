@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.packages.guide_cluster import HOSTS, check_calls
 from tests.packages.guides import INSTALLATION, steps
-from tests.packages.test_debian import HOSTS, check_calls
 from tests.support.system.machines import Machine, Machines
 from tests.support.trust.shared_secret import KEYS
 

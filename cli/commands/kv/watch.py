@@ -31,7 +31,7 @@ WAIT_S = 50.0
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
 _UNKNOWN = object()
-_KV_PATH = "/v1/kv/"
+_KV_PATH = ROUTES.kv.entries("", recurse=True).path
 _ENDING_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
 _Run = Callable[[Sequence[str], dict[str, str], bytes], int]
 

@@ -67,9 +67,7 @@ def test_a_client_with_a_wrong_clock_misses_no_event_while_it_is_cut_off(tmp_pat
         cleanup.callback(client.stop)
         role = key | {"node_name": "client", "server": False, "bootstrap": False}
         servers = [f"127.0.0.1:{server.ports['serf_lan']}"]
-        client.configure(
-            role | {"retry_join": servers, "watches": [{"type": "event", "args": handler.command}]}
-        )
+        client.configure(role | {"retry_join": servers, "watches": [{"type": "event", "args": handler.command}]})
         fire(server, "before the join")
         client.start()
         fire(client, "v1")

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from cli.commands.migrate.units.sessions import reported_sessions
-from cli.errors import CliError
+from cli.errors import CliError, UserFacingError
 
 SESSIONS = [
     {"ID": "renewed", "Name": "patroni", "Node": "server-1", "TTL": "30s"},
@@ -36,7 +36,7 @@ def test_sessions_with_a_ttl_are_named_before_and_those_that_ended_after(capsys:
 
 
 def test_ended_sessions_are_also_named_if_the_command_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(CliError, match="timed out"), reported_sessions(api_with(SESSIONS[2:], []), SERVERS):
+    with pytest.raises(UserFacingError, match="timed out"), reported_sessions(api_with(SESSIONS[2:], []), SERVERS):
         raise CliError("timed out")
     assert named(capsys, "has ended") == ["kept", "lost"]
 

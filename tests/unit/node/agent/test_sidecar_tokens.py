@@ -55,7 +55,8 @@ def access_of(node: Node) -> AccessControl:
 @pytest.mark.parametrize("why", ["was deleted", "has expired", "no longer has the required permissions"])
 async def test_a_token_error_is_reported_until_the_sidecar_has_a_valid_one(tmp_path: Path, why: str) -> None:
     now = [time.time()]
-    async with guarded(tmp_path, clock=lambda: now[0]) as node:
+    # The backend files the agent's reports under its own name, which must be that of the node in the catalog.
+    async with guarded(tmp_path, clock=lambda: now[0], node="local") as node:
         ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(hours=1)
         secret = await token_with(node.backend, RULES, expiration_time=ends.isoformat())
         stream, token = await opened(node, secret), row_of(node, secret)
