@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 import stat
 from pathlib import Path
@@ -12,7 +13,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node.backend.rpc.join import Joined, join
+from node.backend.rpc.join import Joined, join, verify_token
 from node.config.file import load_config
 from node.errors import PkiError, Refused, Unreachable
 from node.processes.startup.token_join import join_cluster
@@ -66,6 +67,23 @@ async def test_a_replacement_host_waits_until_the_old_one_is_marked_failed(
         reported: list[str] = []
         assert (await join_cluster([address], token, "web", tmp_path / "new", {}, reported.append)).is_file()
         assert [text.partition(":")[0] for text in reported] == ["a node called web is alive"]
+
+
+@pytest.mark.slow
+async def test_a_token_is_verified_at_each_address_of_a_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(tmp_path, servers=1) as made:
+        server = await made.leader()
+        token = parse_token(await token_of(server))
+        port = server.node.rpc_port
+        other_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # it completes the handshake, but admits nobody
+        files = TlsFiles(made.config.tls_dir)
+        other_tls.load_cert_chain(files.cert(server.node.name), files.key(server.node.name))
+        async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.2", port, ssl=other_tls):
+            with pytest.raises(Unreachable, match="not a Lictor server"):
+                await verify_token([("127.0.0.2", port)], token)
+            found = [(socket.AF_INET, (ip, 0)) for ip in ("127.0.0.2", "127.0.0.1")]
+            monkeypatch.setattr("raftstate.lookups._ask_system", lambda host, flags: found)
+            await verify_token([("servers.test", port)], token)
 
 
 async def test_a_server_joins_with_a_token_and_votes(tmp_path: Path) -> None:

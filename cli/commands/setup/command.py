@@ -28,7 +28,7 @@ from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line, print_json
 from node.api.client.issued_tokens import create_host_token
 from node.api.client.liveness import is_alive
-from node.backend.rpc.join import server_addresses
+from node.backend.rpc.join import server_addresses, verify_token
 from node.config.auto_join.lookup import look_up
 from node.config.auto_join.sources import describe, is_source, parse_source
 from node.config.consul.host import Interfaces, host_addresses
@@ -351,6 +351,8 @@ def _join(args: Args, servers: list[str], token_text: Callable[[], str], directo
         raise UsageError("lictor setup join: -rpc-port is for servers, and this join token is for a client agent")
     addresses = server_addresses(servers)
     settings = _ports(args) | ({"advertise_address": args.text("bind")} if args.given("bind") else {})
+    if is_rejoin:  # a host that cannot join keeps its state and its processes
+        asyncio.run(verify_token(server_addresses(dict.fromkeys((*servers, *token.servers))), token))
     if isinstance(supervisor_of(directory), Systemd):  # fail before the token is used
         _configure_unit(directory, _node_name(args))
     if is_rejoin:

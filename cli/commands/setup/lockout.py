@@ -20,8 +20,7 @@ from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
 from node.backend.protocol.consensus_rpcs import ACCEPTING, ServerState
 from node.backend.protocol.lineage import RefusalReason
-from node.backend.protocol.wire import JOIN_HELLO
-from node.backend.rpc.join import Address, authenticated_connection, server_addresses
+from node.backend.rpc.join import server_addresses, verify_token
 from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import holds_server, states_in
@@ -125,15 +124,11 @@ def _agent_status(directory: Path) -> MeshStatus | None:
 
 
 def _is_known_at(addresses: Iterable[str], token: JoinToken) -> bool:
-    """Whether a server proves that it knows the token. That does not use the token up."""
-
-    async def knows(address: Address) -> bool:
-        with suppress(NodeError):
-            async with authenticated_connection(address, token, JOIN_HELLO, PROBE_S):
-                return True
-        return False
-
-    return any(asyncio.run(knows(address)) for address in server_addresses(addresses))
+    servers = server_addresses(addresses)
+    with suppress(NodeError):
+        asyncio.run(verify_token(servers, token, PROBE_S))
+        return True
+    return False
 
 
 def _states_at(addresses: Iterable[str], context: ssl.SSLContext, config: ClusterConfig) -> set[ServerState]:

@@ -11,9 +11,9 @@ import hashlib
 import hmac
 import os
 import ssl
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -36,11 +36,12 @@ from node.security.join_port.port import Certificates
 from node.security.tls.certificates import create_csr, require_node
 from node.security.tls.contexts import ALPN_JOIN, Peer
 from node.security.tls.join_tokens import DATACENTER, JoinToken
-from raftstate.lookups import connect_in_turn
+from raftstate.lookups import connect_in_turn, ip_of, resolve
 from raftstate.model.levels import LEVEL
 from raftstate.model.values.address import host_port
 
 Address = tuple[str, int]
+T = TypeVar("T")
 
 TIMEOUT_S = 10.0
 NONCE_BYTES = 32
@@ -175,10 +176,34 @@ def server_addresses(texts: Iterable[str]) -> list[Address]:
 
 async def join_any(addresses: Sequence[Address], token: JoinToken, node: str) -> Joined:
     """Join through the first server that accepts the token. Raises what a reachable server reported, if any did."""
+    return await _first_success(addresses, lambda address: join(address, token, node))
+
+
+async def verify_token(addresses: Sequence[Address], token: JoinToken, connect_timeout_s: float = TIMEOUT_S) -> None:
+    """Have a server prove that it knows the token, which does not use the token up. Raises like `join_any`.
+
+    Each IP address of a name is asked, because one may be that of a locked-out server which is about to rejoin.
+    """
+
+    async def ask(address: Address) -> None:
+        async with authenticated_connection(address, token, JOIN_HELLO, connect_timeout_s):
+            pass
+
+    async def ask_each_ip(address: Address) -> None:
+        targets = [address]
+        with suppress(OSError):  # the connection reports it
+            found = await asyncio.wait_for(resolve(*address, is_server=True), connect_timeout_s)
+            targets = [(ip_of(item), address[1]) for item in found]
+        await _first_success(targets, ask)
+
+    await _first_success(addresses, ask_each_ip)
+
+
+async def _first_success(addresses: Sequence[Address], attempt: Callable[[Address], Awaitable[T]]) -> T:
     errors: list[NodeError] = []
     for address in addresses:
         try:
-            return await join(address, token, node)
+            return await attempt(address)
         except NodeError as error:
             errors.append(error)
     unreachable = Unreachable("; ".join(map(str, errors)) or "the address of a server is missing")

@@ -287,17 +287,19 @@ def test_rejoin_fails_with_the_token_of_another_cluster_and_names_steps_that_wor
     with set_up_hosts(tmp_path, "staging", "production", "web") as (staging, production, web):
         for server in (staging, production):
             server.set_up_server()
-            server.shell("lictor join-token create >join.token")
+            server.shell("lictor join-token create -name pool >join.token")
         web.join(staging.home / "join.token")
         rejoin = f"lictor setup join -rejoin {web.flags} -token-file"
-        assert "was not used" in web.shell(f"{rejoin} {staging.home}/join.token")  # its own, and used up
+        assert "was not used" in web.shell(f"{rejoin} {staging.home}/join.token")  # its own
         addresses = (web.directory / "join-addresses.json").read_text()
 
         for source in (f"{production.home}/join.token", f"- <{production.home}/join.token"):
             assert "lictor expel web" in web.shell(f"{rejoin} {source}", status=1)
         assert (web.directory / "join-addresses.json").read_text() == addresses
 
-        staging.shell("lictor expel web")
+        staging.shell("lictor expel web; lictor join-token revoke pool")
+        assert "create a new one" in web.shell(f"{rejoin} {staging.home}/join.token", status=1)
+        assert not list(web.directory.glob("before-rejoin-*"))
         web.shell(f"{rejoin} {production.home}/join.token")
         assert "web" in production.shell("lictor members")
 
