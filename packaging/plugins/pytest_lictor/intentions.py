@@ -31,7 +31,11 @@ def never_registered(program: Program, names: Collection[str]) -> list[str]:
     local_names = sorted(name for name in names if "/" not in name)  # the others are a peer's, or Kubernetes accounts
     if not local_names:
         return []
-    servers = [row["http"] for row in program.status() if (row["role"], row["state"]) == ("server", "running")]
+    try:
+        rows = program.status()
+    except MeshError:  # the test has removed the cluster
+        return []
+    servers = [row["http"] for row in rows if (row["role"], row["state"]) == ("server", "running")]
     if not servers:  # a client agent would wait for one
         return []
     flags = ("-json", "-stale", "-wait=0s", "-prefix=service/", f"-limit={_WRITES_MAX}")
