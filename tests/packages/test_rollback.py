@@ -11,7 +11,7 @@ import pytest
 
 from node.version import LICTOR_VERSION
 from tests.packages.guides import steps
-from tests.support.nodes.released import RELEASES
+from tests.support.nodes.released import LOWER_LEVEL_RELEASES, RELEASES
 from tests.support.system.machines import Machine, Machines
 
 SERVERS = ("server-1", "server-2", "server-3")
@@ -133,7 +133,8 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     upgrade(machines, package, "server-1")
     rotate_node_ca(server)
     upgrade(machines, package, "server-2", "server-3", "web")
-    server.wait_for("lictor status | grep 'rolled back'")
+    if RELEASES[-1] in LOWER_LEVEL_RELEASES:
+        server.wait_for("lictor status | grep 'rolled back'")
     token = server.shell("lictor acl token create -policy-name global-management -expires-ttl 2160h -json").stdout
     server.shell("lictor setup https")
     assert not take_failed_calls(machines)

@@ -31,7 +31,7 @@ from raftstate.state.machine import StateMachine
 from raftstate.state.request_ids import with_digest
 from raftstate.storage.journal_format import decode_header
 from tests.support.nodes.cluster import Cluster, make_config
-from tests.support.nodes.released import RELEASES, Agent, Release, agents, released, stored_digest
+from tests.support.nodes.released import LOWER_LEVEL_RELEASES, Agent, Release, agents, released, stored_digest
 from tests.support.nodes.rolling_upgrade import NAMES, NEW, finalize, require_refusal, writing
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field, new_kind
@@ -161,7 +161,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
     await eventually(lambda: server.level.current == LEVEL)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+@pytest.mark.parametrize("release", LOWER_LEVEL_RELEASES, ids=lambda release: release.commit)
 async def test_rolling_upgrade_under_writes(
     release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,7 +27,7 @@ from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.nodes.federation import Datacenter, federation
-from tests.support.nodes.released import V0_6, Agent, agents, released
+from tests.support.nodes.released import LOWER_LEVEL_RELEASES, RELEASES, V0_6, Agent, Release, agents, released
 from tests.support.nodes.rolling_upgrade import NAMES, NEW, finalize, require_refusal, writing
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field, new_kind
@@ -39,7 +39,16 @@ pytestmark = pytest.mark.slow
 async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tree = released()
+    await upgrade_roll_back_and_upgrade(LOWER_LEVEL_RELEASES[-1], tmp_path, monkeypatch)
+
+
+async def test_nor_with_the_last_release_whatever_its_level(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    await upgrade_roll_back_and_upgrade(RELEASES[-1], tmp_path, monkeypatch)
+
+
+async def upgrade_roll_back_and_upgrade(release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = released(release)
+    needs_finalizing = release.level < LEVEL
     running = Cluster(make_config(tmp_path, 3, 1))
     servers = running.servers
     needs_snapshot = SnapshotManager._needs_snapshot
@@ -60,12 +69,13 @@ async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
             replica = (await running.start_server(name)).replica
             await eventually(lambda replica=replica: replica.leader)
             await more_writes()
-        await eventually(lambda: all(remaining_hold_s(server.nodes.store) for server in servers.values()))
+        if needs_finalizing:
+            await eventually(lambda: all(remaining_hold_s(server.nodes.store) for server in servers.values()))
+            with pytest.raises(Refused, match="run `lictor upgrade -finalize`"):
+                await client.apply(NEW, timeout_s=PATIENCE_S)
         assert not any(server.replica.failure for server in servers.values())
-        with pytest.raises(Refused, match="run `lictor upgrade -finalize`"):
-            await client.apply(NEW, timeout_s=PATIENCE_S)
 
-    with agents() as old, new_field(LEVEL), new_kind(LEVEL):
+    with agents() as old, new_field(release.level + 1), new_kind(release.level + 1):
         try:
             old |= {name: Agent(tree, running.config.path, name) for name in NAMES}
             await eventually(lambda: all('msg="ready:' in agent.log.read_text() for agent in old.values()))
@@ -86,7 +96,8 @@ async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
                     await more_writes()
                 await upgrade()
             await finalize(client)
-            (await client.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
+            if needs_finalizing:
+                (await client.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
             keys = set((await client.query("kv.keys", {"prefix": ""}, mode="consistent")).value)
             assert set(written) <= keys
             assert not any(key.startswith("tree/") for key in keys)
@@ -94,8 +105,8 @@ async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
             await asyncio.gather(*(node.stop() for node in (*running.clients.values(), *servers.values())))
 
 
-async def test_the_last_release_refuses_a_single_server_once_it_is_finalized(tmp_path: Path) -> None:
-    tree = released()
+async def test_a_lower_level_refuses_a_single_server_once_it_is_finalized(tmp_path: Path) -> None:
+    tree = released(LOWER_LEVEL_RELEASES[-1])
     running = Cluster(make_config(tmp_path, 1, 0))
     name = NAMES[0]
     for starts in (1, 2):

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from cli.compiled import PACKAGES, ROOT
+from raftstate.model.levels import LEVEL
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.system.archives import unpack
 
@@ -42,6 +43,8 @@ V0_10 = Release("32b421d57", 8, "0.10.0")
 V0_11 = Release("6b23f5ef1", 9, "0.11.0")
 RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11)
 """The releases from which a rolling upgrade is tested, oldest first."""
+LOWER_LEVEL_RELEASES = tuple(release for release in RELEASES if release.level < LEVEL)
+"""Those from which an upgrade has to be finalized."""
 
 
 def released(release: Release = RELEASES[-1]) -> Path:
