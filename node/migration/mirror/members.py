@@ -27,6 +27,10 @@ class Members:
     def _lists(self) -> dict[ApiClient, dict[str, int]]:
         return _member_lists(self._servers)
 
+    def responding(self) -> list[ApiClient]:
+        """Return the servers that have sent their list. Raises UserFacingError."""
+        return list(self._lists)
+
     def prune(self, names: Collection[str]) -> set[str]:
         """Remove these members from each server that responds, unless one of the servers sees them alive.
 
@@ -39,6 +43,24 @@ class Members:
             for name in sorted((listed - alive) & statuses.keys()):
                 _prune(server, name)
         return listed
+
+
+class MemberSources:
+    """Remembers which servers respond, so that only the thread that asks all of them waits for a silent one."""
+
+    def __init__(self, servers: Sequence[ApiClient]) -> None:
+        self._all = servers
+        self._responding = servers
+
+    def ask_all(self) -> Members:
+        """Read the lists of all servers now. Raises UserFacingError."""
+        members = Members(self._all)
+        self._responding = members.responding()
+        return members
+
+    def ask_responding(self) -> Members:
+        """Return the lists of the servers that responded to the last `ask_all`."""
+        return Members(self._responding)
 
 
 def _member_lists(servers: Sequence[ApiClient]) -> dict[ApiClient, dict[str, int]]:
