@@ -376,7 +376,7 @@ def envoy(args: Args) -> int:
     admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
     _warn_of_ignored_keys(registration, config)
     datacenter = api.agent.service(registration["Proxy"]["DestinationServiceID"]).fetch().get("Datacenter", "")
-    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem, datacenter)
+    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem, datacenter, args.rest)
     if print_only:
         print(json.dumps(envoy_config, indent=2))
         return 0

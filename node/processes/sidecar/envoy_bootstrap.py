@@ -6,7 +6,7 @@ import ipaddress
 import json
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -69,6 +69,7 @@ def bootstrap(
     metrics: MetricsEndpoint = MetricsEndpoint(),
     ca_pem: str = "",
     datacenter: str = "",
+    envoy_arguments: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Return the bootstrap configuration. Raises UserFacingError naming an invalid key of ``config``.
 
@@ -112,7 +113,7 @@ def bootstrap(
         "layered_runtime": {"layers": [{"name": "lictor", "static_layer": RUNTIME}]},
         "static_resources": {name: value for name, value in static.items() if value},
     }
-    return result | _statistics(registration, datacenter, config) | _tracing(config)
+    return result | _statistics(registration, datacenter, config, envoy_arguments) | _tracing(config)
 
 
 def _ads() -> dict[str, Any]:
@@ -227,7 +228,9 @@ def _admin_socket(admin: Admin) -> dict[str, Any]:
 # Statistics and tracing
 
 
-def _statistics(registration: Mapping[str, Any], datacenter: str, config: Mapping[str, Any]) -> dict[str, Any]:
+def _statistics(
+    registration: Mapping[str, Any], datacenter: str, config: Mapping[str, Any], envoy_arguments: Sequence[str]
+) -> dict[str, Any]:
     sinks = _json_list(config, "envoy_extra_stats_sinks_json")
     for key, name, kind in (
         ("envoy_statsd_url", "envoy.stat_sinks.statsd", "StatsdSink"),
@@ -243,7 +246,10 @@ def _statistics(registration: Mapping[str, Any], datacenter: str, config: Mappin
         settings["stats_config"] = stats_config
     else:
         consul_names = config.get("envoy_metric_names") == CONSUL_METRIC_NAMES
-        tags = stats_tags(registration, datacenter, config.get("envoy_stats_tags"), consul_names=consul_names)
+        configured = config.get("envoy_stats_tags")
+        tags = stats_tags(
+            registration, datacenter, configured, consul_names=consul_names, envoy_arguments=envoy_arguments
+        )
         settings["stats_config"] = {"stats_tags": tags, "use_all_default_tags": True}
     return settings
 

@@ -19,7 +19,7 @@ even a pattern that never matches slows down the loading of upstreams.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from node.processes.sidecar.errors import SidecarError
@@ -27,6 +27,7 @@ from node.processes.sidecar.errors import SidecarError
 Tag = dict[str, str]
 """Envoy's ``TagSpecifier``."""
 
+_TAG_NAME_IN_YAML = re.compile(r"""\btag(?:_n|N)ame["']?\s*:\s*["']?([\w.-]+)""")
 _PART = r"[^.]+"
 _SUBSET = rf"(?:{_PART}\.)?"
 _ROUTED = r"upstream_[^|]*\|"
@@ -52,11 +53,17 @@ _FULL_TARGET = rf"^cluster\.(({_TO_SCOPE}{_SCOPE}\.{_PART})\.consul\.)"
 
 
 def stats_tags(
-    registration: Mapping[str, Any], datacenter: str, configured: object, *, consul_names: bool = False
+    registration: Mapping[str, Any],
+    datacenter: str,
+    configured: object,
+    *,
+    consul_names: bool = False,
+    envoy_arguments: Sequence[str] = (),
 ) -> list[Tag]:
     """Return a sidecar's tags. ``configured`` is ``envoy_stats_tags``. Raises SidecarError.
 
     The first tag of each name is kept, because Prometheus rejects a whole page if a series repeats a label.
+    Envoy appends the tags of its ``--config-yaml`` to these, so their names are left out.
     """
     proxy = registration["Proxy"]
     tags = [
@@ -66,8 +73,14 @@ def stats_tags(
     ]
     by_label: dict[str, Tag] = {}
     for tag in tags:
-        by_label.setdefault(re.sub(r"\W", "_", tag["tag_name"], flags=re.ASCII), tag)
+        by_label.setdefault(_label(tag["tag_name"]), tag)
+    for name in _TAG_NAME_IN_YAML.findall(" ".join(envoy_arguments)):
+        by_label.pop(_label(name), None)
     return list(by_label.values())
+
+
+def _label(tag_name: str) -> str:
+    return re.sub(r"\W", "_", tag_name, flags=re.ASCII)
 
 
 def _configured_tags(configured: object) -> list[Tag]:

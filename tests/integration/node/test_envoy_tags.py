@@ -102,6 +102,20 @@ def test_a_users_tag_replaces_any_with_the_same_label() -> None:
     assert stats_tags(REGISTRATION, "dc1", "canary")[0] == {"tag_name": "canary", "fixed_value": "1"}
 
 
+@pytest.mark.parametrize(
+    "overlay",
+    [
+        "stats_config:\n  stats_tags:\n  - tag_name: local_cluster\n    fixed_value: own",
+        "{stats_config: {stats_tags: [{fixed_value: own, tag_name: 'local.cluster'}]}}",
+        '{"statsConfig":{"statsTags":[{"tagName":"local_cluster","fixedValue":"own"}]}}',
+    ],
+)
+def test_a_tag_in_envoys_own_arguments_replaces_ours(overlay: str) -> None:
+    replaced, *others = stats_tags(REGISTRATION, "dc1", None)
+    assert replaced["tag_name"] == "local_cluster"
+    assert stats_tags(REGISTRATION, "dc1", None, envoy_arguments=["--config-yaml", overlay]) == others
+
+
 def test_the_lower_case_copy_of_a_tag_replaces_none_of_the_users() -> None:
     tags = stats_tags(REGISTRATION, "dc1", ["Env=prod", "env=blue"])
     assert tags[:2] == [{"tag_name": "Env", "fixed_value": "prod"}, {"tag_name": "env", "fixed_value": "blue"}]
