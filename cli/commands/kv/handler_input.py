@@ -1,4 +1,4 @@
-"""The input of a watch's handler, in the form that scripts know from Consul. Pure."""
+"""The input of a watch's handler. Pure."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 
 
 def encode_state(state: Any) -> bytes:
-    """Return one line of JSON without spaces, because scripts also read it with ``grep`` and ``sed``."""
-    return json.dumps(state, separators=(",", ":"), ensure_ascii=False).encode(errors="backslashreplace") + b"\n"
+    """Return one line of JSON. Its spelling must not change, because scripts also read it with ``grep``."""
+    return json.dumps(state).encode() + b"\n"
 
 
 def with_sessions(entries: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:

@@ -335,8 +335,8 @@ def test_a_local_instance_is_watched_by_its_hash(capfd: pytest.CaptureFixture[st
 
     with agent(script) as fake:
         watched = ["watch", "-type", "agent_service", "-service-id", "web"]
-        assert run(fake, *watched, "--", "sh", "-c", 'read -r row; echo "$row"; [ "$row" = \'{"Port":1}\' ]') == 1
-        assert capfd.readouterr().out.splitlines() == ['{"Port":1}', '{"Port":2}']
+        assert run(fake, *watched, "--", "sh", "-c", 'read -r row; echo "$row"; [ "$row" = \'{"Port": 1}\' ]') == 1
+        assert capfd.readouterr().out.splitlines() == ['{"Port": 1}', '{"Port": 2}']
         assert asked(fake, 1) == ("GET", "/v1/agent/service/web", [("hash", "h1"), ("wait", "50s")])
 
 
@@ -362,7 +362,7 @@ def test_a_watch_of_a_missing_key_begins_with_null(capfd: pytest.CaptureFixture[
             )
             == 1
         )
-        assert capfd.readouterr().out.splitlines() == ["null", '{"Key":"a","Session":""}']
+        assert capfd.readouterr().out.splitlines() == ["null", '{"Key": "a", "Session": ""}']
 
 
 @pytest.mark.parametrize(

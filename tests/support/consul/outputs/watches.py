@@ -109,8 +109,8 @@ def _handler_fields(kind: str, handler: Handler, url: str) -> dict[str, Any]:
 def _normal_input(text: str) -> dict[str, Any]:
     """Scripts also read their input with grep, so its spacing matters."""
     state = json.loads(text)
-    is_compact = text == json.dumps(state, separators=(",", ":"), ensure_ascii=False)
-    return {"state": _normal(state), "is compact": is_compact}
+    spellings = {json.dumps(state, separators=(",", ":"), ensure_ascii=False): "compact", json.dumps(state): "spaced"}
+    return {"state": _normal(state), "spelling": spellings.get(text, text)}
 
 
 def _normal(value: Any, name: str = "") -> Any:
@@ -159,6 +159,13 @@ SUBJECT = Subject(
     "watches",
     record,
     deliberate=(
+        Deliberate(
+            "A handler's JSON has a space after `:` and `,`, and escapes characters that are not ASCII. Parse it, or "
+            "pipe it through `jq -c` to get Consul's spelling.",
+            "Handlers that were written for Lictor may search their input as text.",
+            ".*: (script|http): .*",
+            lambda value: value | {"spelling": "spaced"},
+        ),
         Deliberate(
             "A reload that changes no watch runs no handler. Consul runs each one again with the current state.",
             "A handler may deploy or restart a service, or reload the agent itself.",
