@@ -33,7 +33,7 @@ _METHODS_WITH_BODY = ("POST", "PUT", "PATCH")
 """They get a Content-Length even without a body, as in Go. Some servers otherwise respond with 411."""
 _SAME_HOST_HEADERS = frozenset({"host", "authorization", "cookie"})
 """Headers that are not sent to another host after a redirect."""
-_CERTIFICATE_REJECTIONS = (400, 401, 403, 495)
+_CERTIFICATE_REJECTIONS = (400, 401, 403, 404, 495)
 """For a certificate from an unknown CA, nginx responds with 400 or 495, and Kubernetes' API server with 401."""
 
 
@@ -118,7 +118,7 @@ async def _exchange_over_tls(exchange: Callable[[CheckTls], Awaitable[Response]]
     if response.status in _CERTIFICATE_REJECTIONS and tls.key_pair is not None:
         with contextlib.suppress(OSError):
             anonymous_response = await exchange(tls.anonymous)
-            if anonymous_response.status < 400:
+            if anonymous_response.status not in _CERTIFICATE_REJECTIONS:
                 return anonymous_response
     return response
 

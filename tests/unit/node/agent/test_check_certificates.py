@@ -64,14 +64,19 @@ async def test_a_redirect_back_to_the_first_host_gets_no_certificate(ca: HostCa)
     assert [request["certificate"] for request in target.received] == ["agent", "", ""]
 
 
-@pytest.mark.parametrize("status", [400, 401, 403, 495])
-async def test_a_server_that_rejects_an_optional_certificate_with_a_status_passes(ca: HostCa, status: int) -> None:
+@pytest.mark.parametrize("status", [400, 401, 403, 404, 495])
+@pytest.mark.parametrize(("anonymous", "expected"), [(200, "passing"), (429, "warning"), (503, "critical")])
+async def test_after_a_status_that_rejects_an_optional_certificate_the_anonymous_response_counts(
+    ca: HostCa, status: int, anonymous: int, expected: str
+) -> None:
     def rejecting(connection: socket.socket, record: Callable[[Message], None]) -> None:
         assert isinstance(connection, ssl.SSLSocket)
-        http1(f"HTTP/1.1 {status} No\r\n\r\n" if connection.getpeercert() else OK)(connection, record)
+        http1(f"HTTP/1.1 {status if connection.getpeercert() else anonymous} Reason\r\n\r\n")(connection, record)
 
     with tcp_target(rejecting, server_tls(ca, ssl.CERT_OPTIONAL)) as target:
-        assert (await check(target.port, agent_tls(ca))).status == PASSING
+        result = await check(target.port, agent_tls(ca))
+    assert result.status == expected
+    assert f"{anonymous} Reason" in result.output
 
 
 async def test_the_output_names_old_ciphers(ca: HostCa) -> None:
