@@ -287,7 +287,7 @@ def test_mistakes_with_intentions_get_advice(tmp_path):
         pass
 """,
     )
-    assert "1 passed, 1 error" in done.stdout, done.stdout  # the project turns warnings into errors
+    assert done.returncode == 0, done.stdout  # although the project turns warnings into errors
     assert "allow() or deny() named 'apo', which never existed" in done.stdout
 
 
