@@ -308,8 +308,6 @@ def _resume_unless_rejoining(args: Args, servers: list[str], token: JoinToken | 
     with as_owner(directory):
         earlier_addresses = read_join_addresses(directory)
     _save_server_addresses(servers, token, directory)
-    if token is not None and lockout.is_token_of_refused_servers(token, directory):
-        return False
     try:
         return _resume(args, supervisor_of(directory), directory, token, servers)
     except lockout.TokenOfOtherCluster:
@@ -326,6 +324,8 @@ def _resume(
         lockout.reject_copy(directory)
         with as_owner(directory):
             config, node = _load(args, directory)
+        if token is not None and lockout.is_token_of_refused_servers(token, servers, config, node, directory):
+            return False
         api = _start_agent(supervisor, directory, node, joined=config)
     except (LockedOut, ClonedHost):
         if args.boolean("rejoin"):

@@ -107,11 +107,20 @@ def reject_token_of_other_cluster(
         raise TokenOfOtherCluster(node.name)
 
 
-def is_token_of_refused_servers(token: JoinToken, directory: Path) -> bool:
+def is_token_of_refused_servers(
+    token: JoinToken, given: Sequence[str], config: ClusterConfig, node: NodeConfig, directory: Path
+) -> bool:
     """Whether the running agent refuses servers with unrelated data, and they have issued this token.
 
     Servers that a recovery has replaced do not count, because they also know the tokens in old scripts.
     """
+    with as_owner(directory):
+        try:
+            context = probe_context(TlsFiles(config.tls_dir), node.name)
+        except PkiError:  # the agent reports that
+            return False
+    if all(_states_at([address], context, config).isdisjoint(ACCEPTING) for address in (*given, *token.servers)):
+        return False  # an agent that is locked out takes seconds to respond
     status = _agent_status(directory)
     servers = status.get("ProbedServers", []) if status is not None else []
     return _is_known_at([row["Address"] for row in servers if row.get("Objection") == RefusalReason.UNRELATED], token)
