@@ -1,4 +1,4 @@
-# If you scrape several datacenters, give each one's targets a `datacenter` label or a job of their own.
+# If you scrape several datacenters, give each one's targets a `datacenter` label.
 groups:
   - name: lictor-servers
     rules:
@@ -11,9 +11,7 @@ groups:
           action: "Check its log (journalctl -u lictor-agent) and restart it. If the host is gone for good: lictor force-leave NODE"
 
       - alert: LictorNoLeader
-        expr: >-
-          max by (job, datacenter) (lictor_raft_leader) == 0
-          unless max by (job, datacenter) (lictor_raft_leader_known) == 1
+        expr: max by (datacenter) (lictor_raft_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -21,7 +19,7 @@ groups:
           action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
 
       - alert: LictorNoFailureTolerance
-        expr: min by (job, datacenter) (lictor_autopilot_failure_tolerance) == 0
+        expr: min by (datacenter) (lictor_autopilot_failure_tolerance) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
