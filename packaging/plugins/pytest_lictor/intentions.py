@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from http.client import HTTPException
 from typing import NoReturn
 
+from pytest_lictor.endpoint import Endpoint
 from pytest_lictor.program import MeshError, Program
 
 _WRITES_MAX = 1000
+_PROBE_S = 1.0
 
 
 class NoFault:
@@ -26,20 +29,16 @@ class NoFault:
         pass
 
 
-def never_registered(program: Program, names: Collection[str]) -> list[str]:
+def never_registered(program: Program, servers: Iterable[Endpoint], names: Collection[str]) -> list[str]:
     """Return the names that no service or instance has had, by the cluster's history. Empty if that is unknown."""
     local_names = sorted(name for name in names if "/" not in name)  # the others are a peer's, or Kubernetes accounts
     if not local_names:
         return []
-    try:
-        rows = program.status()
-    except MeshError:  # the test has removed the cluster
-        return []
-    servers = [row["http"] for row in rows if (row["role"], row["state"]) == ("server", "running")]
-    if not servers:  # a client agent would wait for one
+    server = next(filter(_responds, servers), None)
+    if server is None:  # a client agent would wait for one
         return []
     flags = ("-json", "-stale", "-wait=0s", "-prefix=service/", f"-limit={_WRITES_MAX}")
-    done = program.run("history", *flags, node=servers[0], check=False)
+    done = program.run("history", *flags, node=str(server), check=False)
     if done.returncode:
         return []
     history = json.loads(done.stdout)
@@ -51,3 +50,11 @@ def never_registered(program: Program, names: Collection[str]) -> list[str]:
         instance = change["Instance"].lower()
         registered |= {service, instance, f"{service}:{instance}"}
     return [name for name in local_names if name.lower() not in registered]
+
+
+def _responds(server: Endpoint) -> bool:
+    try:
+        server.get("/v1/status/leader", timeout=_PROBE_S)
+    except (OSError, HTTPException):
+        return False
+    return True
