@@ -6,7 +6,7 @@ starts, and keeps a deleted node until ``cluster up`` removes it, or until the c
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -34,13 +34,13 @@ def deleted_nodes(layout: Layout) -> list[str]:
     return [name for name in started if name not in declared]
 
 
-def is_needed(layout: Layout, config: ClusterConfig, name: str) -> bool:
+def is_needed(layout: Layout, config: ClusterConfig, name: str, peers: Collection[str]) -> bool:
     """Whether a deleted node still votes or has workloads. Not so after ``lictor leave``, or if it was renamed."""
     data_dir = config.nodes[name].data_dir
     declared = layout.place(layout.config, layout.placement).nodes.values()
     if not data_dir.exists() or any(node.data_dir == data_dir for node in declared):
         return False
-    return name in stored_peers(config) or any(workload.node == name for workload in layout.workloads)
+    return name in peers or any(workload.node == name for workload in layout.workloads)
 
 
 def remember(layout: Layout, names: Iterable[str]) -> None:

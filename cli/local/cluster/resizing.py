@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cli.errors import CliError, NoLeader, Rejected
 from cli.local.cluster.hosts import Host, UserService
 from cli.local.cluster.layout import MAX_CLIENTS, MAX_SERVERS, Layout, Plan, tables_of, write_config
-from cli.local.cluster.members import declared_nodes, forget, remember, stored_peers
+from cli.local.cluster.members import declared_nodes, forget, remember
 from cli.local.cluster.mesh import Mesh
 from cli.local.cluster.ports import require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED
@@ -127,7 +127,7 @@ class Resizer:
     def _changes(self) -> Changes:
         cluster = self._cluster
         started = self._layout.started_nodes
-        peers = stored_peers(cluster.config)
+        peers = cluster.peers()
         removed = [name for name in cluster.names if name not in self._config.nodes]
         addresses = {node.rpc_endpoint for node in (*cluster.config.servers(), *self._config.servers())}
         forgotten = [name for name, at in peers.items() if at not in addresses and self._was_started_here(name)]
@@ -279,7 +279,7 @@ class Resizer:
         node = cluster.config.nodes.get(name)
         left = Host(cluster, name).user_processes() if node else []
         Mesh(cluster, self._report).evacuate(name)
-        is_formed = bool(stored_peers(cluster.config))
+        is_formed = bool(cluster.peers())
         text = f"Removed {name}"
         if is_formed and name in self.changes.removed_servers:
             text += f": {_voters(self._remove_peer(name))}"

@@ -133,6 +133,16 @@ def test_a_node_with_the_users_services_stays_until_the_advised_steps_are_taken(
     assert members(project) == ["server-1"]
 
 
+def test_a_cluster_shrinks_although_its_servers_have_not_saved_their_members_yet(project):
+    project.run(f"cluster up -servers 2 -clients 0 -port-offset {cluster_offset(2, 0)}")
+    for number in (1, 2):
+        saved = project.directory / f"lictor-data/tls/server-{number}-members.json"
+        wait_until(saved.exists)
+        saved.unlink()
+    assert "Removed server-2: Raft has 1 voter" in project.run("cluster up -servers 1").stderr
+    project.run("kv put -http-addr server-1 color blue")
+
+
 def test_servers_without_data_start_together_with_new_ones(project):
     offset = cluster_offset(3, 0)
     file = project.directory / "cluster.toml"
