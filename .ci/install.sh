@@ -22,8 +22,10 @@ link_build_caches() {
 # the last run has named the same sources.
 prepare_artifacts() {
     export LICTOR_ARTIFACTS=$CACHE/artifacts
-    cmp -s tests/packages/artifacts.py "$LICTOR_ARTIFACTS/recipe" || rm -rf --one-file-system "$LICTOR_ARTIFACTS"
-    install -D tests/packages/artifacts.py "$LICTOR_ARTIFACTS/recipe"
+    local recipe=(tests/packages/artifacts.py tests/support/nodes/released.py)
+    cat "${recipe[@]}" | cmp -s - "$LICTOR_ARTIFACTS/recipe" || rm -rf --one-file-system "$LICTOR_ARTIFACTS"
+    mkdir -p "$LICTOR_ARTIFACTS"
+    cat "${recipe[@]}" >"$LICTOR_ARTIFACTS/recipe"
     if [ -z "${1:-}" ] || ! cmp -s - "$LICTOR_ARTIFACTS/sources" <<<"$1"; then
         rm -rf --one-file-system "$LICTOR_ARTIFACTS"/{packages,installed}
     fi
