@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.downloads import DownloadFailed
 from tests.tiers.costs import file_of
+from tests.tiers.results import add_failure
 
 BACKGROUND_TIMEOUT_S = 3 * 3600
 
@@ -57,8 +58,7 @@ class _Failures:
         if report.failed and getattr(report, "is_failed_download", False):
             self._failed_downloads += 1
         elif report.failed:
-            with self._path.open("a") as failures:
-                failures.write(f"{report.nodeid}\n")
+            add_failure(self._path, report.nodeid)
 
     pytest_collectreport = pytest_runtest_logreport
 

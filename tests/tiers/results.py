@@ -60,6 +60,13 @@ def failures_file(run: Run) -> Path:
     return Path(run.log).with_suffix(".failures")
 
 
+def add_failure(file: Path | None, name: str) -> None:
+    """Add to a run's failures at once, so that an interruption cannot lose it."""
+    if file is not None:
+        with file.open("a") as failures:
+            failures.write(f"{name}\n")
+
+
 def latest(runs: Iterable[Run], part: str) -> list[Run]:
     """Return a part's runs at the revision at which it has run last."""
     own = [run for run in runs if run.part == part]

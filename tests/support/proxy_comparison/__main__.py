@@ -24,6 +24,7 @@ from tests.support.proxy_comparison.compare import Comparison
 from tests.support.proxy_comparison.mesh import paired_mesh
 from tests.support.proxy_comparison.releases import ReleaseComparison
 from tests.support.proxy_comparison.scenario import Scenario, protocol_of
+from tests.tiers.results import add_failure
 
 
 def main() -> int:
@@ -34,6 +35,7 @@ def main() -> int:
     parser.add_argument("--default-allow", action="store_true", help="allow calls that no intention covers")
     parser.add_argument("--release", choices=("instead", "beside"))
     parser.add_argument("-v", "--verbose", action="store_true")
+    parser.add_argument("--failures", type=Path, help="add each seed that shows a difference to this list")
     args = parser.parse_args()
     programs = [] if args.release == "instead" else [list(LICTOR)]
     if args.release:
@@ -55,6 +57,7 @@ def main() -> int:
                 print(*map(json.dumps, Scenario(seed).entries), Scenario(seed).health, sep="\n")
             if found := comparison.differences(seed):
                 failures += 1
+                add_failure(args.failures, f"seed {seed}")
                 print(f"seed {seed} ({protocol_of(seed)})", *found, sep="\n  ", flush=True)
             if done % 25 == 0:
                 print(f"{done} of {len(seeds)} seeds", flush=True)

@@ -12,6 +12,7 @@ from pathlib import Path
 from tests.support.consul.differential.agents import comparison
 from tests.support.consul.differential.sequences import sequence
 from tests.support.nodes.dev_agent import LICTOR
+from tests.tiers.results import add_failure
 
 
 def main() -> int:
@@ -24,6 +25,7 @@ def main() -> int:
     )
     parser.add_argument("--itself", action="store_true", help="test the table, with Lictor in Consul's place")
     parser.add_argument("--shrink", type=float, default=20, metavar="SECONDS", help="the limit for each difference")
+    parser.add_argument("--failures", type=Path, help="add each seed that shows a difference to this list")
     options = parser.parse_args()
     consul = LICTOR if options.itself else [os.environ.get("CONSUL_PROGRAM", "consul")]
     seeds = options.only or range(options.start, options.start + options.seeds)
@@ -35,6 +37,7 @@ def main() -> int:
     ):
         for number, seed in enumerate(seeds, 1):
             for difference in products.play(sequence(seed, is_old=products.lictor.is_old)):
+                add_failure(options.failures, f"seed {seed}")
                 if difference.summary not in found:
                     print(f"seed {seed}: {products.shrink(difference, options.shrink)}\n", flush=True)
                 found[difference.summary] += 1
