@@ -164,12 +164,15 @@ def test_a_deregistered_instances_envoy_closes_its_calls(stage: Mesh, kind: str)
             stand(stage, ENVOY, "store", second, host=1)
             wait_until(lambda: call(store) == b"two hello\n", TIMEOUT_S)
             with busy(*[store] * 4) as more:
+                wait_until(lambda: all(one.answered_by for one in (ones, *more)), TIMEOUT_S)
                 since = Since()
                 stage.api().put("/v1/agent/service/deregister/store-1")
-                ends(ones, since)
+                for one in (ones, *more):
+                    if one.answered_by == b"one":
+                        ends(one, since)
                 # The callee's own Envoy may have ended them before the caller's knew, as above.
                 wait_until(lambda: {call(store) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
-                untouched(stage, "store-2", *(one for one in more if not one.ended_at))
+                untouched(stage, "store-2", *(one for one in more if one.answered_by == b"two"))
 
 
 def test_a_cluster_change_applies_immediately(stage: Mesh) -> None:
