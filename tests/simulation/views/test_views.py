@@ -21,3 +21,9 @@ def test_the_views_agree():
 @pytest.mark.slow
 def test_stale_checks_are_caught():
     assert "nodes_page" in simulate("--start 6 --seeds 2 --planted").stdout
+
+
+@pytest.mark.slow
+def test_the_views_agree_once_new_servers_have_copied_the_history():
+    done = simulate("--start 460096913 --seeds 1")
+    assert done.returncode == 0, done.stdout + done.stderr

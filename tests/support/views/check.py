@@ -180,7 +180,9 @@ def cluster_page(cluster: Cluster, node: str) -> None:
         assert row["NodeStatus"] in truth.states(node, row["Name"]), row
         assert row["Healthy"] == (row["Name"] in truth.majority), row
         assert bool(row["LastTerm"]) == bool(row["LastIndex"]), row
-    (entry,) = cluster.get(node, "history?object=raft/leader&limit=1&stale")["Entries"]
+    entries = cluster.get(node, "history?object=raft/leader&limit=1&stale")["Entries"]
+    assert entries, "its history has no election"
+    (entry,) = entries
     assert entry["Changes"][0]["Detail"].startswith(f"{truth.leader} leads in term {leader['LastTerm']}"), entry
 
 
