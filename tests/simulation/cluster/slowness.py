@@ -102,6 +102,8 @@ def _keep_stalling(world: World, speeds: Speeds, host: Host, offset_s: float) ->
     sleep(offset_s)
     while world.speeds is speeds:
         for process in host.processes:
+            if process.is_paused:  # its stalls would add up, and all begin once it is resumed
+                continue
             loop = process.main_thread.loop
             if process.name == AGENT and loop is not None and signal.SIGTERM in process.signal_handlers:
                 Thread(process, partial(_hold, loop, speeds.stall_s))

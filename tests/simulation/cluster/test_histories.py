@@ -51,6 +51,10 @@ FOUND = {
     "after a restore from before a rebuild, a server ends its new sessions when it replaces its former node": (
         "28 --steps start_empty_and_restore:leader:5 restore:follower:7 check_lock_delay:leader:1"
     ),
+    "the simulated stalls of a paused server add up": (
+        "469511784 --steps slow_disks:agent:3 recurring_stalls:leader:148 pause:oldest:473 check_progress:leader:629 "
+        "check_lock_delay:follower:271"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
