@@ -6,14 +6,12 @@ from pathlib import Path
 
 from tests.support.datacenters.status import lictor, problems
 from tests.support.nodes.federation import federation
-from tests.support.promises import eventually
 
 
 async def test_status_reports_it_until_it_is_removed_from_raft(tmp_path: Path) -> None:
     async with federation(tmp_path, datacenters=0) as fed:
         dc1 = fed.add("dc1", servers=3)
         await dc1.start()
-        await eventually(lambda: dc1.get("/v1/catalog/node/server-3"))
         await problems(dc1)
         await dc1.stop("server-3")
         await problems(dc1, "server")

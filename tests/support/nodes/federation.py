@@ -31,7 +31,7 @@ from node.server.node import ServerNode
 from tests.support.nodes.in_process import leader_among, whole_node
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 
 @dataclass
@@ -58,11 +58,13 @@ class Datacenter:
         self.nodes: dict[str, NodeProcess] = {}
 
     async def start(self, *names: str) -> None:
-        """Start these nodes, or all, and wait for a leader."""
+        """Start these nodes, or all, and wait for a leader. After a start of all, it lists each server."""
         processes = {name: whole_node(self.config, name) for name in names or self.config.nodes}
         self.nodes |= processes
         await asyncio.gather(*(process.start() for process in processes.values()))
-        await self.leader()
+        leader = await self.leader()
+        if not names and len(self.servers) > 1:  # a test could stop one before it has registered itself
+            await eventually(lambda: all(name in leader.nodes.store.nodes.rows for name in self.servers))
 
     async def stop(self, *names: str) -> None:
         """Stop these nodes, or all."""
