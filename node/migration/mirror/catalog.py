@@ -6,10 +6,10 @@ import msgspec
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
-from node.migration.clusters import Lictor
+from node.migration.clusters import Consul, Lictor
 from node.migration.errors import MigrationError
 from node.migration.importing.write import write_node
-from node.migration.mirror.members import Members
+from node.migration.mirror.members import Members, prompt_servers
 from node.migration.mirror.nodes import (
     Origin,
     as_shared,
@@ -64,10 +64,11 @@ class CatalogMirror:
         """What this process last wrote to Lictor."""
 
     def run(
-        self, members: Members, consul: ApiClient, catalog: ConsulCatalog, ours: dict[str, WholeNode]
+        self, servers: Consul, consul: ApiClient, catalog: ConsulCatalog, ours: dict[str, WholeNode]
     ) -> list[str]:
         """Run one round, and return what could not be copied. ``consul`` gets the writes. Raises UserFacingError."""
         problems = []
+        members = Members(prompt_servers(servers.servers, consul))
         shared = shared_servers(ours, catalog.nodes)
         originals = {copy_name(name): as_shared(catalog.nodes[name]) for name in sorted(shared)}
         originals |= {name: whole for name, whole in catalog.nodes.items() if name not in shared}

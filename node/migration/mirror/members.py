@@ -6,7 +6,7 @@ copy. A server can miss the gossip about a removal, and any server can become th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 
 from node.api.client.client import ApiClient
@@ -15,21 +15,18 @@ from node.migration.errors import MigrationError
 from raftstate.user_errors import UserFacingError
 
 MEMBER_ALIVE = 1
+PROBE_S = 0.3
 
 
 class Members:
     """The servers' member lists in one round. They are read at most once, because a silent server takes seconds."""
 
-    def __init__(self, servers: Sequence[ApiClient]) -> None:
+    def __init__(self, servers: Iterable[ApiClient]) -> None:
         self._servers = servers
 
     @cached_property
     def _lists(self) -> dict[ApiClient, dict[str, int]]:
         return _member_lists(self._servers)
-
-    def responding(self) -> list[ApiClient]:
-        """Return the servers that have sent their list. Raises UserFacingError."""
-        return list(self._lists)
 
     def prune(self, names: Collection[str]) -> set[str]:
         """Remove these members from each server that responds, unless one of the servers sees them alive.
@@ -45,25 +42,14 @@ class Members:
         return listed
 
 
-class MemberSources:
-    """Remembers which servers respond, so that only the thread that asks all of them waits for a silent one."""
-
-    def __init__(self, servers: Sequence[ApiClient]) -> None:
-        self._all = servers
-        self._responding = servers
-
-    def ask_all(self) -> Members:
-        """Read the lists of all servers now. Raises UserFacingError."""
-        members = Members(self._all)
-        self._responding = members.responding()
-        return members
-
-    def ask_responding(self) -> Members:
-        """Return the lists of the servers that responded to the last `ask_all`."""
-        return Members(self._responding)
+def prompt_servers(servers: Iterable[ApiClient], known: ApiClient) -> Iterator[ApiClient]:
+    """Yield the servers for which a round need not wait. ``known`` has just responded. The rest are pruned later."""
+    for server in servers:
+        if server is known or server.is_reachable(PROBE_S):
+            yield server
 
 
-def _member_lists(servers: Sequence[ApiClient]) -> dict[ApiClient, dict[str, int]]:
+def _member_lists(servers: Iterable[ApiClient]) -> dict[ApiClient, dict[str, int]]:
     """Skip a server that is down, so that it does not keep hosts from moving."""
     lists = {}
     problem = ""

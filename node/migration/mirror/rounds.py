@@ -15,7 +15,7 @@ from node.api.client.idle_connections import IdleConnections
 from node.backend.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import MemberSources
+from node.migration.mirror.members import Members
 from node.migration.mirror.nodes import Origin, incomplete_copies
 from node.migration.mirror.settings import SettingsMirror
 from proxy.logs.console import one_line
@@ -41,17 +41,16 @@ def describe(report: MirrorReport) -> str:
 def run_mirror(consul: Consul, lictor: Lictor, mirror_id: str, on_change: OnChange) -> None:
     """Return when the migration has ended. ``on_change`` gets the reports whose error has changed."""
     stop = threading.Event()
-    members = MemberSources(consul.servers)
 
     def run(part: Part) -> None:
         with closing(IdleConnections()) as to_consul, closing(IdleConnections()) as to_lictor:
             clusters = consul.reusing(to_consul), Lictor(lictor.api.copy_with(idle=to_lictor))
-            _PartRunner(*clusters, members, mirror_id, part, on_change).run(stop)
+            _PartRunner(*clusters, mirror_id, part, on_change).run(stop)
 
     with ThreadPoolExecutor() as pool:
         try:
             parts = [pool.submit(run, part) for part in Part]
-            parts.append(pool.submit(_keep_pruning, members, lictor, stop))
+            parts.append(pool.submit(_keep_pruning, consul, lictor, stop))
             wait(parts, return_when=FIRST_COMPLETED)
         finally:
             stop.set()
@@ -59,7 +58,7 @@ def run_mirror(consul: Consul, lictor: Lictor, mirror_id: str, on_change: OnChan
         part.result()
 
 
-def _keep_pruning(members: MemberSources, lictor: Lictor, stop: threading.Event) -> None:
+def _keep_pruning(consul: Consul, lictor: Lictor, stop: threading.Event) -> None:
     """Prune the members of moved hosts on servers that were unreachable at the move.
 
     Waiting for such a server would delay a round, so this has its own thread.
@@ -67,20 +66,17 @@ def _keep_pruning(members: MemberSources, lictor: Lictor, stop: threading.Event)
     while not stop.wait(PRUNE_PAUSE_S):
         with suppress(UserFacingError):  # the rounds report it if a cluster is unavailable
             status = lictor.status()
-            if status.migration is not None and status.migration.phase is Phase.RUNNING:
-                members.ask_all().prune(status.report(Part.CATALOG).copied_hosts)
+            if status.migration is not None and status.migration.phase is Phase.RUNNING and status.lictor_hosts:
+                Members(consul.servers).prune(status.report(Part.CATALOG).copied_hosts)
 
 
 class _PartRunner:
     """Repeats the rounds of one part."""
 
-    def __init__(
-        self, consul: Consul, lictor: Lictor, members: MemberSources, mirror_id: str, part: Part, on_change: OnChange
-    ) -> None:
+    def __init__(self, consul: Consul, lictor: Lictor, mirror_id: str, part: Part, on_change: OnChange) -> None:
         self._on_change = on_change
         self._consul = consul
         self._lictor = lictor
-        self._members = members
         self._report = MirrorReport(mirror_id, part, error=f"the first copy of the {part} is in progress")
         self._forget_copies()
 
@@ -132,4 +128,4 @@ class _PartRunner:
             copied_hosts=catalog.names(Origin.COPY),
             incomplete_hosts=incomplete_copies(ours, catalog.nodes),
         )
-        return self._catalog.run(self._members.ask_responding(), consul, catalog, ours)
+        return self._catalog.run(self._consul, consul, catalog, ours)

@@ -14,7 +14,6 @@ from cli.commands.migrate.check import check_migration
 from node.api.client.client import ApiClient
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import Members
 from node.migration.mirror.settings import SettingsMirror
 from node.migration.mirror.trust import read_roots, trust_command
 from node.migration.snapshot import read_keys_and_sessions, take_snapshot
@@ -49,7 +48,7 @@ def mirror(consul: Consul, lictor: Lictor) -> list[str]:
     """Start a migration, and return what its first round could not copy."""
     lictor.write(StartMigration(consul.for_agents()))
     status = replace(lictor.status(), is_delegated=True)
-    problems = CatalogMirror(lictor).run(Members(consul.servers), consul.api(), ConsulCatalog(consul.api()), {})
+    problems = CatalogMirror(lictor).run(consul, consul.api(), ConsulCatalog(consul.api()), {})
     return problems + SettingsMirror(lictor).run(consul.api(), status, status.migration)
 
 

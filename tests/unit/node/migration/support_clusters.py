@@ -78,6 +78,9 @@ class FakeConsul(ApiClient):
 
     at = copy_with = api
 
+    def is_reachable(self, timeout_s: float = 0) -> bool:
+        return self.is_running
+
     def running(self) -> list[FakeConsul]:
         return [self] if self.is_running else []
 

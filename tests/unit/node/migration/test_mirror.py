@@ -14,7 +14,7 @@ from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import Members, MemberSources
+from node.migration.mirror.members import Members
 from node.migration.mirror.tokens import copy_tokens
 from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
@@ -31,14 +31,12 @@ class Catalogs:
     def __init__(self) -> None:
         self.consul = FakeConsul()
         self.lictor = FakeLictor()
-        self.members = MemberSources(self.consul.servers)
         self._mirror = CatalogMirror(self.lictor)
 
     def mirror(self) -> list[tuple[str, Any]]:
         """Run a round, and return its writes to Consul."""
         self.consul.writes = []
-        members = self.members.ask_responding()
-        assert self._mirror.run(members, self.consul, ConsulCatalog(self.consul), self.lictor.nodes()) == []
+        assert self._mirror.run(self.consul, self.consul, ConsulCatalog(self.consul), self.lictor.nodes()) == []
         return self.consul.writes
 
     def in_lictor(self, node: str) -> tuple[set[str], dict[str, str]] | None:
@@ -121,44 +119,26 @@ def test_a_moved_host_is_copied_only_once_no_server_lists_its_former_member() ->
     assert [path for path, _ in catalogs.mirror()] == [REGISTER]
 
 
-def test_a_round_waits_only_once_for_a_silent_server_however_many_hosts_move() -> None:
+def test_a_round_waits_only_once_and_briefly_for_a_silent_server_however_many_hosts_move() -> None:
     catalogs = Catalogs()
     silent = FakeConsul()
     silent.get = Mock(side_effect=NoAgent("timed out"))
+    silent.is_reachable = Mock(return_value=False)
     catalogs.consul.servers.append(silent)
+    assert catalogs.mirror() == []
     for name in ("h1", "h2", "h3"):
         catalogs.lictor.log.node(name)
     assert [path for path, _ in catalogs.mirror()] == [REGISTER] * 3
-    assert silent.get.call_count == 1
-
-
-def test_no_round_waits_for_a_server_that_is_known_to_be_silent() -> None:
-    catalogs = Catalogs()
-    silent = FakeConsul()
-    silent.get = Mock(side_effect=NoAgent("timed out"))
-    catalogs.consul.servers.append(silent)
-
-    def ask_all_servers() -> None:
-        rounds._keep_pruning(catalogs.members, catalogs.lictor, Mock(**{"wait.side_effect": [False, True]}))
-
-    ask_all_servers()
-    silent.get.reset_mock()
-    catalogs.lictor.log.node("h1")
-    assert [path for path, _ in catalogs.mirror()] == [REGISTER]
-    assert not silent.get.called
-
-    del silent.get
-    silent.bodies[MEMBERS] = LEFT
-    ask_all_servers()
-    assert (catalogs.mirror(), silent.writes) == ([], [PRUNE]), "the rounds ask it again once it responds"
+    assert (silent.is_reachable.call_count, silent.get.call_count) == (1, 0)
 
 
 def test_a_server_that_was_unreachable_at_a_move_is_pruned_later() -> None:
     consul, lictor, late = FakeConsul(), FakeLictor(), FakeConsul()
     consul.servers.append(late)
     late.bodies[MEMBERS] = [*LEFT, {"Name": "failed-consul-host", "Status": 4}]
+    lictor.hosts = ("h1",)
     lictor.reports.append(MirrorReport("mirror", Part.CATALOG, copied_hosts=("h1",)))
-    rounds._keep_pruning(MemberSources(consul.servers), lictor, Mock(**{"wait.side_effect": [False, True]}))
+    rounds._keep_pruning(consul, lictor, Mock(**{"wait.side_effect": [False, True]}))
     assert (consul.writes, late.writes) == ([], [PRUNE])
 
 
@@ -262,7 +242,7 @@ def test_a_part_reports_errors_until_they_end_and_copies_only_while_it_may() -> 
     reports: list[MirrorReport] = []
     is_active = True
     lictor.report = lambda report: reports.append(report) or is_active
-    runner = rounds._PartRunner(consul, lictor, MemberSources([consul]), "mirror", Part.CATALOG, lambda report: None)
+    runner = rounds._PartRunner(consul, lictor, "mirror", Part.CATALOG, lambda report: None)
 
     def hosts_after_round() -> set[str]:
         runner.run(Mock(**{"wait.side_effect": [False, True]}))
