@@ -113,7 +113,7 @@ class ServerNode:
         try:
             if len(self.replica.members()) < 2:
                 return
-            await self.replica.membership.transfer_leadership(timeout_s=timeout_s)
+            await self.replica.membership.hand_over(timeout_s=timeout_s)
         except RaftError as error:
             log.warning("server: stopping without a transfer of leadership: %s", error)
 

@@ -162,6 +162,13 @@ class Membership:
         if not core.is_leader:
             raise NotLeader(core.leader)
 
+    async def hand_over(self, timeout_s: float) -> None:
+        """Like `transfer_leadership`, before a stop. It waits for no reconnection, since all may be stopping."""
+        core = self._running_core()
+        if set(core.members.voters) <= {core.id, *core.disconnected()}:
+            raise TransferFailed("no other voter is connected")
+        await self.transfer_leadership(timeout_s=timeout_s)
+
     async def transfer_leadership(self, target: str | None = None, timeout_s: float = 5.0) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter, and wait for the new leader.
 

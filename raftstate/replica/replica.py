@@ -182,7 +182,7 @@ class Replica:
             return
         if self.failure is None and self.is_leader and len(self._running_core().members.voters) > 1:
             try:
-                await self.membership.transfer_leadership(timeout_s=2 * self._config.election_timeout_max_s)
+                await self.membership.hand_over(timeout_s=2 * self._config.election_timeout_max_s)
             except RaftError as error:
                 log.warning("raft: stopping without a transfer of leadership: %s", error)
         driver, self._driver = self._driver, None

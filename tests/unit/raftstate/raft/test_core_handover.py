@@ -106,16 +106,15 @@ def test_the_default_target_is_the_responsive_voter_with_the_longest_log(silent_
     assert node.sent(TimeoutNow) == [(target, TimeoutNow(1))]
 
 
-def test_a_voter_whose_connection_is_closed_is_no_default_target() -> None:
+@pytest.mark.parametrize(("lost", "target"), [("b", "c"), ("c", "b"), ("bc", "b")])
+def test_a_voter_whose_connection_is_closed_is_the_last_choice(lost: str, target: str) -> None:
     node = leader()
     node.acknowledge("bc")
-    node.core.peer_lost("b")
-    node.core.peer_lost("c")
-    with pytest.raises(TransferFailed, match="no other voter is reachable"):
-        node.core.transfer(None, node.outcomes.append)
-    node.hear("c")
+    for peer in lost:
+        node.core.peer_lost(peer)
     node.core.transfer(None, node.outcomes.append)
-    assert node.core.transferring
+    node.acknowledge(lost)
+    assert node.sent(TimeoutNow) == [(target, TimeoutNow(1))]
 
 
 def test_the_target_is_asked_once_when_it_has_the_whole_log() -> None:

@@ -260,3 +260,17 @@ async def test_a_write_after_an_idle_time_still_expires() -> None:
         pending.remove(write)
         assert len(pending) == 0
         await asyncio.sleep(2 * EXPIRY_INTERVAL_S)
+
+
+@in_virtual_time
+async def test_a_leader_that_stops_waits_for_no_voter_whose_connection_is_closed() -> None:
+    waits = Waits(leader())
+    waits.node.acknowledge("bc")
+    for peer in "bc":
+        waits.node.core.peer_lost(peer)
+    with pytest.raises(TransferFailed, match="no other voter is connected"):
+        await waits.membership.hand_over(5)
+    waits.node.hear("c")
+    transfer = await waits.blocked(waits.membership.hand_over(5))
+    assert waits.node.core.transferring
+    transfer.cancel()
