@@ -35,7 +35,8 @@ from raftstate.entries.schema import BadEntry, type_info_of
 from raftstate.entries.spelling import normalize_keys
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted([ROOT / "README.md", ROOT / "TESTING.md", *(ROOT / "docs").rglob("*.md")])
+TEST_GUIDES = (ROOT / "TESTING.md", ROOT / "tests/support/README.md")
+PAGES = sorted([ROOT / "README.md", *TEST_GUIDES, *(ROOT / "docs").rglob("*.md")])
 SECTIONS: dict[str, type[msgspec.Struct]] = {
     "cluster": settings.ClusterConfig,
     "raft": settings.RaftTimings,
@@ -236,12 +237,8 @@ def problems(page: str, *, names_code: bool = False) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_named_keys_exist(page: Path) -> None:
-    names_code = page.parent.name == "design" or page.name in (
-        "architecture.md",
-        "filters.md",
-        "pytest.md",
-        "TESTING.md",
-    )
+    is_for_developers = page.parent.name == "design" or page in TEST_GUIDES
+    names_code = is_for_developers or page.name in ("architecture.md", "filters.md", "pytest.md")
     assert problems(page.read_text(), names_code=names_code) == [], "fix the name, or add it to OTHER_NAMES"
 
 
