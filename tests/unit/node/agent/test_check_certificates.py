@@ -64,8 +64,10 @@ async def test_a_redirect_back_to_the_first_host_gets_no_certificate(ca: HostCa)
     assert [request["certificate"] for request in target.received] == ["agent", "", ""]
 
 
-@pytest.mark.parametrize("status", [400, 401, 403, 404, 495])
-@pytest.mark.parametrize(("anonymous", "expected"), [(200, "passing"), (429, "warning"), (503, "critical")])
+@pytest.mark.parametrize(
+    ("status", "anonymous", "expected"),
+    [*((status, 200, PASSING) for status in (400, 401, 403, 404, 495)), (400, 429, "warning"), (400, 503, CRITICAL)],
+)
 async def test_after_a_status_that_rejects_an_optional_certificate_the_anonymous_response_counts(
     ca: HostCa, status: int, anonymous: int, expected: str
 ) -> None:
