@@ -9,7 +9,6 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from node.host.process_state.records import RECORDER
 from node.host.reload import SUCCEEDED, ReloadReport
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from node.processes.sidecar.keeper import Keeper
@@ -89,7 +88,6 @@ class HotRestart:
         else:
             notify(f"MAINPID={successor.pid}")
         successor.confirm()
-        RECORDER.report()  # this process may keep running, but its token no longer matters
         log_status(
             f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight"
         )

@@ -238,6 +238,7 @@ class Runner:
         """Leave new calls to another process that serves the same sockets, and drain."""
         self.replaced = True
         self.stream.replaced = True
+        self._status.hand_over()
         if self._namespace is not None:
             self._namespace.hand_over()
         if self._ttl_refresher is not None:

@@ -39,6 +39,8 @@ class StatusLines:
         self._token_error = ""
         self._was_deregistered = False
         """As of the last update with a valid token. If so, nobody needs this proxy to get a new token."""
+        self._records_lockout = not plan.shared
+        """The record is for an agent that has lost this registration, as a wiped server has."""
 
     def print_ready(self, config: Configuration, ports: BoundPorts, upstream_addresses: Mapping[str, str]) -> None:
         """Print the proxy's identity and addresses."""
@@ -84,11 +86,16 @@ class StatusLines:
             for upstream in changed:
                 self._print_once(upstream.name, _upstream_line(upstream))
 
+    def hand_over(self) -> None:
+        """A replaced process may keep running, but its token no longer matters."""
+        self._records_lockout = False
+        RECORDER.report("", "")
+
     def _print_registration(self, registered: bool, token_error: str) -> None:
         service_id = self._plan.service_id
         if token_error != self._token_error:
             log_status(_token_line(self._plan, token_error) if token_error else "The ACL token is accepted again")
-            if not self._plan.shared:  # for an agent that has lost this registration, as a wiped server has
+            if self._records_lockout:
                 RECORDER.report(LOCKED_OUT if token_error and not self._was_deregistered else "", service_id)
         elif registered and not self._registered:
             log_status(f"{service_id} is registered again, and accepts calls")

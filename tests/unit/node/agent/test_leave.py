@@ -39,7 +39,7 @@ async def test_it_waits_briefly_for_a_server_that_has_yet_to_register(registers_
     assert seconds < LEAVE_RAFT_TIMEOUT_S / 2
 
 
-@pytest.mark.parametrize("fields", [{"SerfStatus": "alive"}, {"LastContact": "9000ms"}, {"LastIndex": 0}])
 @in_virtual_time
-async def test_it_does_not_wait_for_a_server_that_is_down(fields):
-    assert await leave(UNREGISTERED | fields, recovers_after_s=0.3) == (False, 0)
+async def test_it_does_not_wait_for_a_server_that_is_down():
+    for fields in ({"SerfStatus": "alive"}, {"LastContact": "9000ms"}, {"LastIndex": 0}):
+        assert await leave(UNREGISTERED | fields, recovers_after_s=0.3) == (False, 0), fields

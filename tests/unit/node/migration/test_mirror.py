@@ -14,7 +14,7 @@ from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.members import Members
+from node.migration.mirror.members import PROBE_S, Members
 from node.migration.mirror.tokens import copy_tokens
 from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
@@ -129,7 +129,8 @@ def test_a_round_waits_only_once_and_briefly_for_a_silent_server_however_many_ho
     for name in ("h1", "h2", "h3"):
         catalogs.lictor.log.node(name)
     assert [path for path, _ in catalogs.mirror()] == [REGISTER] * 3
-    assert (silent.is_reachable.call_count, silent.get.call_count) == (1, 0)
+    silent.is_reachable.assert_called_once_with(PROBE_S)
+    silent.get.assert_not_called()
 
 
 def test_a_server_that_was_unreachable_at_a_move_is_pruned_later() -> None:

@@ -33,3 +33,13 @@ def test_a_deregistered_sidecar_whose_token_is_deleted_is_not_locked_out(monkeyp
         lines.print_changes(configuration(registered=state != "deregistered"), "", is_leaving=state == "leaving")
     lines.print_changes(configuration(registered=False), "its ACL token was deleted")
     assert (LOCKED_OUT in reasons) == is_locked_out
+
+
+def test_a_replaced_process_is_never_locked_out(monkeypatch):
+    reasons = []
+    monkeypatch.setattr(RECORDER, "report", lambda reason, detail: reasons.append(reason))
+    lines = StatusLines(SidecarPlan("web", "web", 80))
+    lines.print_changes(configuration(registered=False), "its ACL token has expired")
+    lines.hand_over()
+    lines.print_changes(configuration(registered=False), "its ACL token was deleted")
+    assert reasons == [LOCKED_OUT, ""]
