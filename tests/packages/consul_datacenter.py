@@ -202,6 +202,7 @@ class Datacenter:
     def _start_nomad(self, machine: Machine) -> None:
         """A client agent's certificate is from the mesh CA, so that is what Nomad trusts there."""
         name = machine.host.name
+        machine.wait_for(f"{curl('connect/ca/roots')} | grep RootCert")  # Consul creates it some time after its start
         mesh_root = self.api(name, "connect/ca/roots")["Roots"][0]["RootCert"].encode()
         machine.write(
             "/etc/nomad.pem", mesh_root if name in CLIENTS else machine.read("/etc/consul.d/consul-agent-ca.pem")
