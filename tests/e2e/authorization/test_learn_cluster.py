@@ -63,8 +63,11 @@ class Caller:
         return socket.create_connection(self._db, timeout=PATIENCE_S)
 
     def reaches_db(self) -> bool:
-        with self.dial() as connection:
-            return echoes(connection)
+        try:
+            with self.dial() as connection:
+                return echoes(connection)
+        except ConnectionResetError:  # a denial can arrive before connect returns
+            return False
 
 
 def echoes(connection: socket.socket) -> bool:

@@ -161,6 +161,7 @@ async def test_a_failed_group_is_reported_and_the_journal_accepts_no_more(tmp_pa
 def known(syncs: GroupSync) -> None:
     """Whatever this machine's disk is like: it is known to be quick, and has not stalled."""
     syncs._median_s = syncs._no_inline_until = syncs._use_thread_until = 0.0
+    syncs._recent.append((0.0, 0.0))
 
 
 async def test_an_idle_caller_waits_inline_for_a_fast_disk(tmp_path: Path) -> None:
