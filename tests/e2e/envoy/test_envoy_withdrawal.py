@@ -167,7 +167,8 @@ def test_a_deregistered_instances_envoy_closes_its_calls(stage: Mesh, kind: str)
                 wait_until(lambda: all(one.answered_by for one in (ones, *more)), TIMEOUT_S)
                 since = Since()
                 stage.api().put("/v1/agent/service/deregister/store-1")
-                for one in (ones, *more):
+                ends(ones, since)
+                for one in more:
                     if one.answered_by == b"one":
                         ends(one, since)
                 # The callee's own Envoy may have ended them before the caller's knew, as above.

@@ -288,6 +288,7 @@ def test_mistakes_with_intentions_get_advice(tmp_path):
 """,
     )
     assert done.returncode == 0, done.stdout  # although the project turns warnings into errors
+    assert "1 passed" in done.stdout, done.stdout
     assert "allow() or deny() named 'apo', which never existed" in done.stdout
 
 
