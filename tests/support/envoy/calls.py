@@ -10,6 +10,7 @@ import socket
 import ssl
 import threading
 import time
+from functools import partial
 
 from tests.support.envoy.sidecars import (
     GREETING,
@@ -60,17 +61,18 @@ def ends(one: Busy | Stream, since: Since) -> None:
 
 
 def untouched(mesh: Mesh, envoy: str, *lines: Busy) -> None:
-    """Wait until an Envoy has finished closing connections, and check that these ones are still open."""
-    wait_until(lambda: stat(mesh, envoy, "listener_manager.total_filter_chains_draining") == 0, TIMEOUT_S)
+    """Wait until an Envoy has finished closing connections, and check that these ones are still open.
+
+    Its count of replaced listeners proves nothing. Until its workers have started, each update is a replacement.
+    """
+    for gauge in ("total_listeners_warming", "total_listeners_draining", "total_filter_chains_draining"):
+        wait_until(partial(stat, mesh, envoy, f"listener_manager.{gauge}"), TIMEOUT_S, equals=0)
     counts = [one.exchanges for one in lines]
     wait_until(
         lambda: all(one.exchanges > n + 5 for one, n in zip(lines, counts, strict=True)),
         TIMEOUT_S,
         explain=lambda: ([one.ended_at for one in lines]),
     )
-    assert stat(mesh, envoy, "listener_manager.listener_modified") == stat(
-        mesh, envoy, "listener_manager.listener_in_place_updated"
-    ), "the listener itself was replaced, and all connections with it"
 
 
 def stat(mesh: Mesh, envoy: str, name: str) -> int:
