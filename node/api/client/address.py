@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import urllib.parse
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -124,20 +125,27 @@ def _invalid_address(text: str, reason: str) -> UsageError:
 
 
 def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
-    *others, last = _ips_of(host)
+    """While DNS is slow, try the host's last addresses. A proxy could otherwise neither deregister nor stop."""
+    if host not in _LAST_IPS:
+        _look_up(host)
+    elif _LAST_IPS[host] != [host]:
+        is_resolved_within = _start_lookup(host)
+        if not is_resolved_within(LOOKUP_WAIT_S):
+            tried = _LAST_IPS[host]
+            try:
+                return _connect_to_any(tried, port, timeout_s)
+            except OSError:
+                if not is_resolved_within(timeout_s) or set(_LAST_IPS[host]) == set(tried):
+                    raise
+    return _connect_to_any(_LAST_IPS[host], port, timeout_s)
+
+
+def _connect_to_any(ips: list[str], port: int, timeout_s: float) -> socket.socket:
+    *others, last = ips
     for ip in others:
         with suppress(OSError):
             return socket.create_connection((ip, port), timeout_s)
     return socket.create_connection((last, port), timeout_s)
-
-
-def _ips_of(host: str) -> list[str]:
-    """While DNS is slow, return the host's last addresses. A proxy could otherwise neither deregister nor stop."""
-    if host not in _LAST_IPS:
-        _look_up(host)
-    elif _LAST_IPS[host] != [host]:
-        _look_up_briefly(host)
-    return _LAST_IPS[host]
 
 
 def _look_up(host: str) -> None:
@@ -148,8 +156,11 @@ def _look_up(host: str) -> None:
     _LAST_IPS[host] = ips
 
 
-def _look_up_briefly(host: str) -> None:
-    """A late result serves the next connection. Commands cannot afford to import asyncio for `raftstate.lookups`."""
+def _start_lookup(host: str) -> Callable[[float], bool]:
+    """Return a function that waits for the lookup, and raises its error. A late result serves the next connection.
+
+    Commands cannot afford to import asyncio for `raftstate.lookups`.
+    """
     import threading
 
     errors: list[OSError] = []
@@ -160,11 +171,15 @@ def _look_up_briefly(host: str) -> None:
         except OSError as error:
             errors.append(error)
 
+    def is_resolved_within(seconds: float) -> bool:
+        thread.join(seconds)
+        if errors:
+            raise errors[0]
+        return not thread.is_alive()
+
     thread = threading.Thread(target=run, name="lookup", daemon=True)
     thread.start()
-    thread.join(LOOKUP_WAIT_S)
-    if errors:
-        raise errors[0]
+    return is_resolved_within
 
 
 def _connect_unix(path: str, timeout_s: float) -> socket.socket:

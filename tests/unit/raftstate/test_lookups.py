@@ -181,7 +181,7 @@ def test_the_blocking_client_follows_a_name_whose_lookups_are_all_slow(monkeypat
         assert peer() == "127.0.0.1"
     with socket.create_server(("127.0.0.3", address.port)):
         ips[:] = ["127.0.0.2", "127.0.0.3"]
-        wait_until(peer, equals="127.0.0.3", ignoring=(ConnectionRefusedError,))
+        assert peer() == "127.0.0.3"
 
 
 def test_a_process_exits_while_a_lookup_hangs() -> None:
