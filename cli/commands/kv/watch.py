@@ -11,7 +11,7 @@ from typing import Any
 
 from cli.api.client import QUERY_FLAGS, Api
 from cli.api.own_agent import flag_values, needs_own_agent
-from cli.commands.kv.handler_input import encode_state, with_sessions
+from cli.commands.kv.handler_input import encode_state
 from cli.commands.kv.lock import program
 from cli.commands.kv.new_events import NewEvents
 from cli.errors import CliError, Rejected, UsageError
@@ -31,7 +31,6 @@ WAIT_S = 50.0
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
 _UNKNOWN = object()
-_KV_PATH = ROUTES.kv.entries("", recurse=True).path
 _ENDING_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
 _Run = Callable[[Sequence[str], dict[str, str], bytes], int]
 
@@ -130,8 +129,6 @@ def watch_changes(
             continue
         backoff.reset()
         state = response.json() if response.status == 200 else None
-        if state is not None and path.startswith(_KV_PATH):
-            state = with_sessions(state)
         if single and state is not None:
             state = state[0]
         content_hash = response.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index

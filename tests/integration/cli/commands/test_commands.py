@@ -362,7 +362,7 @@ def test_a_watch_of_a_missing_key_begins_with_null(capfd: pytest.CaptureFixture[
             )
             == 1
         )
-        assert capfd.readouterr().out.splitlines() == ["null", '{"Key": "a", "Session": ""}']
+        assert capfd.readouterr().out.splitlines() == ["null", '{"Key": "a"}']
 
 
 @pytest.mark.parametrize(

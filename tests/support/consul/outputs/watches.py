@@ -149,6 +149,13 @@ def _setting(key: str, fields: dict[str, Any]) -> Callable[[Any], Any]:
     return rule
 
 
+def _without_empty_sessions(value: Any) -> Any:
+    for entry in _objects(value, "Session"):
+        if not entry["Session"]:
+            del entry["Session"]
+    return value
+
+
 def _own_headers(request: dict[str, Any]) -> dict[str, Any]:
     del request["headers"]["connection"]
     request["headers"] |= {"user-agent": [SERVER_SOFTWARE], "accept": ["*/*"], "accept-encoding": ["identity"]}
@@ -165,6 +172,13 @@ SUBJECT = Subject(
             "Handlers that were written for Lictor may search their input as text.",
             ".*: (script|http): .*",
             lambda value: value | {"spelling": "spaced"},
+        ),
+        Deliberate(
+            "A watch passes keys as the HTTP API returns them: a key without a lock has no `Session`. Consul passes "
+            "an empty one.",
+            "Handlers that were written for Lictor may take the field's presence for a lock.",
+            "(key|keyprefix): .*",
+            _without_empty_sessions,
         ),
         Deliberate(
             "A reload that changes no watch runs no handler. Consul runs each one again with the current state.",
