@@ -19,6 +19,7 @@ HTTP_PORT = 8500
 HTTPS_PORT = 8501
 
 LOOKUP_WAIT_S = 0.5
+LAST_IP_WAIT_S = 0.5
 _LAST_IPS: dict[str, list[str]] = {}
 """By host: the result of the last lookup that has succeeded."""
 
@@ -129,14 +130,13 @@ def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
     if host not in _LAST_IPS:
         _look_up(host)
     elif _LAST_IPS[host] != [host]:
-        is_resolved_within = _start_lookup(host)
-        if not is_resolved_within(LOOKUP_WAIT_S):
-            tried = _LAST_IPS[host]
-            try:
-                return _connect_to_any(tried, port, timeout_s)
-            except OSError:
-                if not is_resolved_within(timeout_s) or set(_LAST_IPS[host]) == set(tried):
-                    raise
+        wait_for_lookup = _start_lookup(host)
+        if not wait_for_lookup(LOOKUP_WAIT_S):
+            with suppress(OSError):
+                sock = _connect_to_any(_LAST_IPS[host], port, min(timeout_s, LAST_IP_WAIT_S))
+                sock.settimeout(timeout_s)
+                return sock
+            wait_for_lookup(None)
     return _connect_to_any(_LAST_IPS[host], port, timeout_s)
 
 
@@ -156,10 +156,10 @@ def _look_up(host: str) -> None:
     _LAST_IPS[host] = ips
 
 
-def _start_lookup(host: str) -> Callable[[float], bool]:
-    """Return a function that waits for the lookup, and raises its error. A late result serves the next connection.
+def _start_lookup(host: str) -> Callable[[float | None], bool]:
+    """Return a function that waits for the lookup, and returns whether it has ended or raises its error.
 
-    Commands cannot afford to import asyncio for `raftstate.lookups`.
+    A late result serves the next connection. Commands cannot afford to import asyncio for `raftstate.lookups`.
     """
     import threading
 
@@ -171,7 +171,7 @@ def _start_lookup(host: str) -> Callable[[float], bool]:
         except OSError as error:
             errors.append(error)
 
-    def is_resolved_within(seconds: float) -> bool:
+    def wait(seconds: float | None) -> bool:
         thread.join(seconds)
         if errors:
             raise errors[0]
@@ -179,7 +179,7 @@ def _start_lookup(host: str) -> Callable[[float], bool]:
 
     thread = threading.Thread(target=run, name="lookup", daemon=True)
     thread.start()
-    return is_resolved_within
+    return wait
 
 
 def _connect_unix(path: str, timeout_s: float) -> socket.socket:
