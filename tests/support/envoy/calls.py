@@ -61,10 +61,8 @@ def ends(one: Busy | Stream, since: Since) -> None:
 
 
 def untouched(mesh: Mesh, envoy: str, *lines: Busy) -> None:
-    """Wait until an Envoy has finished closing connections, and check that these ones are still open.
-
-    Its count of replaced listeners proves nothing. Until its workers have started, each update is a replacement.
-    """
+    """Wait until an Envoy has finished closing connections, and check that these ones are still open."""
+    replacements = _replacements(mesh, envoy)
     for gauge in ("total_listeners_warming", "total_listeners_draining", "total_filter_chains_draining"):
         wait_until(partial(stat, mesh, envoy, f"listener_manager.{gauge}"), TIMEOUT_S, equals=0)
     counts = [one.exchanges for one in lines]
@@ -73,6 +71,14 @@ def untouched(mesh: Mesh, envoy: str, *lines: Busy) -> None:
         TIMEOUT_S,
         explain=lambda: ([one.ended_at for one in lines]),
     )
+    assert _replacements(mesh, envoy) == replacements, "a listener was replaced, and all connections with it"
+
+
+def _replacements(mesh: Mesh, envoy: str) -> int:
+    """Count the updates of listeners that were not in place. Before Envoy's workers start, that is each update."""
+    text = envoy_admin(mesh, envoy, "stats?filter=^listener_manager.listener_")
+    counts = dict(re.findall(r"\.listener_(\w+): (\d+)", text))
+    return int(counts["modified"]) - int(counts["in_place_updated"])
 
 
 def stat(mesh: Mesh, envoy: str, name: str) -> int:
