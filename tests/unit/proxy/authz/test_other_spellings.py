@@ -96,3 +96,14 @@ def test_envoy_closes_the_connections_of_another_spelling(text: str) -> None:
     after = CallerAccess(make_snapshot(intention(text), default_allow=True))
     assert after.revokes_from(before, Caller("web", ""))
     assert not after.revokes_from(before, Caller("api", ""))
+
+
+def test_envoy_knows_what_is_left_after_another_spelling_has_denied_a_path() -> None:
+    def access(*texts: str) -> CallerAccess:
+        return CallerAccess(make_snapshot(*map(intention, texts), default_allow=True))
+
+    all_but_a = access("Web backend /a")
+    assert all_but_a.admits("web")
+    assert all_but_a.permissions("web", "") == all_but_a.permissions("Web", "")
+    assert access("Web backend deny").revokes_from(all_but_a, Caller("web", ""))
+    assert not access("Web backend /a", "* backend /b").admits("web"), "two limits are not intersected"

@@ -42,6 +42,7 @@ NEEDS = [
     (c.CatalogRegister(replace(NODE, meta={}), skip_node_update=True), ""),
     (c.CatalogRegister(replace(NODE, node="m"), skip_node_update=True), "node:m"),
     (c.CatalogRegister(replace(NODE, node="m"), external=True), "node:m node:n"),
+    (c.CatalogRegister(replace(NODE, node="N"), external=True), "node:N node:n"),
     (c.CatalogRegister(NODE, replace(DB, id="new"), (Check("n", "new", service_id="new"),)), "service:db"),
     (c.CatalogRegister(NODE, DB, (replace(OF_WEB, check_id="new"),)), "service:db service:web"),
     (c.CatalogRegister(NODE, None, (Check("m", "new"),)), "node:m"),
@@ -108,6 +109,8 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
         unchanged, LocalRows(AsyncMock(return_value="n"), lambda: backend.machine.store)
     )
     assert [item.name for item in needed] == ["N"], "its ID belongs to the same node, which is not renamed"
+    for name in ("a", "z"):
+        await assert_needs(backend, c.CatalogRegister(replace(NODE, node=name), external=True), f"node:{name} node:n")
     audit = c.SetConfigEntry("service-defaults", "Web", {"Meta": {MODE_KEY: "audit"}})
     await assert_needs(backend, audit, "service:Web service:web intention:Web intention:web")
     replaced = StoredRows(AsyncMock(side_effect=lambda query, _: {"Name": "WEB"} if query == "config.get" else []))

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from node.errors import NoLeader
+from node.backend.protocol.wire import CertificateRequest, encode
+from node.backend.rpc.methods import Call
+from node.errors import NoLeader, Refused
 from node.security.tls.contexts import Peer
-from node.server.hosts import expulsion
+from node.server.hosts import expired_certificates, expulsion
 from node.server.hosts.expired_certificates import RETRY_S, ExpiredCertificates
 from tests.support.api.local_backend import LocalBackend
 from tests.support.timing.virtual_time import in_virtual_time
@@ -36,6 +38,26 @@ async def test_a_clients_certificate_is_recorded_once_even_after_a_failed_write(
     assert await written() == ["a", "b"]
     assert await written() == []
     job.cancel()
+
+
+async def test_no_certificate_is_issued_if_the_write_of_its_renewal_reveals_a_leak(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(expired_certificates, "renewal_problem", lambda store, command: "")
+    signer = Mock(**{"issue.return_value": "certificate"})
+    backend = Mock(apply=AsyncMock(return_value=Mock()))
+    certificates = ExpiredCertificates(backend, signer, MagicMock())
+    call = Call(Peer("a", "client", "dc1", "a" * 16, 1), encode(CertificateRequest("request")), 0)
+    assert await certificates._renew("issuer", call) == encode("certificate")
+
+    def catch_up(command: object) -> Mock:
+        signer.ca().vouches_for.return_value = False
+        return Mock()
+
+    backend.apply.side_effect = catch_up
+    with pytest.raises(Refused, match="its CA has leaked"):
+        await certificates._renew("issuer", call)
+    signer.issue.assert_called_once()
 
 
 @in_virtual_time
