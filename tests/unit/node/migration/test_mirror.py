@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -10,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from node.api.client.errors import NoAgent, Rejected
+from node.api.client.response import Response
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
@@ -20,8 +23,9 @@ from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.migration import CONSUL_HEALTH, LICTOR_HEALTH, Phase
 from raftstate.state import commands as c
+from tests.support.promises import PATIENCE_S
 from tests.support.timing.virtual_time import in_virtual_time
-from tests.unit.node.migration.support_clusters import FakeConsul, FakeLictor, agent_row
+from tests.unit.node.migration.support_clusters import FakeConsul, FakeLictor, agent_row, response
 
 ID, OTHER_ID = (f"00000000-0000-4000-8000-00000000000{number}" for number in (7, 8))
 REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
@@ -131,6 +135,28 @@ def test_a_round_waits_only_once_and_briefly_for_a_silent_server_however_many_ho
     assert [path for path, _ in catalogs.mirror()] == [REGISTER] * 3
     silent.is_reachable.assert_called_once_with(PROBE_S)
     silent.get.assert_not_called()
+
+
+def test_a_round_does_not_wait_while_the_pruning_thread_waits_for_a_silent_server() -> None:
+    is_asked = threading.Event()
+    may_respond = threading.Event()
+
+    def wait_for_the_round(*request: object, **options: object) -> Response:
+        is_asked.set()
+        assert may_respond.wait(PATIENCE_S), "the round has waited for this server"
+        return response([])
+
+    silent = FakeConsul()
+    silent.get = wait_for_the_round
+    catalogs = Catalogs()
+    catalogs.lictor.log.node("h1")
+    with ThreadPoolExecutor() as pool:
+        pruning = pool.submit(Members([silent]).prune, {"h0"})
+        assert is_asked.wait(PATIENCE_S)
+        writes = catalogs.mirror()
+        may_respond.set()
+    assert pruning.result() == set()
+    assert [path for path, _ in writes] == [REGISTER]
 
 
 def test_a_server_that_was_unreachable_at_a_move_is_pruned_later() -> None:
