@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import socket
 import urllib.parse
-from collections.abc import Callable
-from contextlib import suppress
 from typing import NamedTuple
 
 from node.api.client.tls_settings import TlsSettings
@@ -17,11 +15,6 @@ DEFAULT_ADDRESS = "127.0.0.1:8500"
 # Default ports for an address that is not a URL and has no port.
 HTTP_PORT = 8500
 HTTPS_PORT = 8501
-
-LOOKUP_WAIT_S = 0.5
-LAST_IP_WAIT_S = 0.5
-_LAST_IPS: dict[str, list[str]] = {}
-"""By host: the result of the last lookup that has succeeded."""
 
 
 class AgentAddress(NamedTuple):
@@ -114,7 +107,7 @@ class AgentAddress(NamedTuple):
             return context.wrap_socket(sock, server_hostname=tls.server_name or self.host)
 
     def _connect_tcp(self, timeout_s: float) -> socket.socket:
-        sock = _connect_to_host(self.host, self.port, timeout_s)
+        sock = socket.create_connection((self.host, self.port), timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
 
@@ -123,63 +116,6 @@ def _invalid_address(text: str, reason: str) -> UsageError:
     return UsageError(
         f"invalid agent address {text!r} ({reason}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
     )
-
-
-def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
-    """While DNS is slow, try the host's last addresses. A proxy could otherwise neither deregister nor stop."""
-    if host not in _LAST_IPS:
-        _look_up(host)
-    elif _LAST_IPS[host] != [host]:
-        wait_for_lookup = _start_lookup(host)
-        if not wait_for_lookup(LOOKUP_WAIT_S):
-            with suppress(OSError):
-                sock = _connect_to_any(_LAST_IPS[host], port, min(timeout_s, LAST_IP_WAIT_S))
-                sock.settimeout(timeout_s)
-                return sock
-            wait_for_lookup(None)
-    return _connect_to_any(_LAST_IPS[host], port, timeout_s)
-
-
-def _connect_to_any(ips: list[str], port: int, timeout_s: float) -> socket.socket:
-    *others, last = ips
-    for ip in others:
-        with suppress(OSError):
-            return socket.create_connection((ip, port), timeout_s)
-    return socket.create_connection((last, port), timeout_s)
-
-
-def _look_up(host: str) -> None:
-    ips = []
-    for *_, (ip, _port, *ipv6_fields) in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
-        zone = ipv6_fields[1] if ipv6_fields else 0
-        ips.append(f"{ip}%{zone}" if zone else str(ip))
-    _LAST_IPS[host] = ips
-
-
-def _start_lookup(host: str) -> Callable[[float | None], bool]:
-    """Return a function that waits for the lookup, and returns whether it has ended or raises its error.
-
-    A late result serves the next connection. Commands cannot afford to import asyncio for `raftstate.lookups`.
-    """
-    import threading
-
-    errors: list[OSError] = []
-
-    def run() -> None:
-        try:
-            _look_up(host)
-        except OSError as error:
-            errors.append(error)
-
-    def wait(seconds: float | None) -> bool:
-        thread.join(seconds)
-        if errors:
-            raise errors[0]
-        return not thread.is_alive()
-
-    thread = threading.Thread(target=run, name="lookup", daemon=True)
-    thread.start()
-    return wait
 
 
 def _connect_unix(path: str, timeout_s: float) -> socket.socket:

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -139,49 +140,39 @@ async def test_invalid_input_raises_an_os_error(host: str, port: int) -> None:
         await resolve(host, port)
 
 
-def test_the_blocking_client_uses_the_last_address_while_a_lookup_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = socket.getaddrinfo
-    responds = threading.Event()
-
-    def getaddrinfo(host: str, *args: Any, **options: Any) -> list[Any]:
-        if host == "agent.example" and not responds.wait(PATIENCE_S):
-            raise socket.gaierror
-        return real("127.0.0.1", *args, **options)
-
-    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr("node.api.client.address.LOOKUP_WAIT_S", 0.01)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        address = AgentAddress("http", "agent.example", server.getsockname()[1])
-        responds.set()
-        address.connect(TlsSettings(), PATIENCE_S).close()
-        responds.clear()
-        with address.connect(TlsSettings(), PATIENCE_S) as connection:
-            assert connection.getpeername() == server.getsockname()
-        responds.set()
-
-
-def test_the_blocking_client_follows_a_name_whose_lookups_are_all_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_blocking_client_follows_a_slow_lookup_while_the_old_address_still_accepts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     real = socket.getaddrinfo
     ips = ["127.0.0.1"]
 
     def getaddrinfo(host: str, *args: Any, **options: Any) -> list[Any]:
         if host != "moving.example":
             return real(host, *args, **options)
-        time.sleep(0.02)
+        time.sleep(0.6)
         return [info for ip in ips for info in real(ip, *args, **options)]
 
-    def peer() -> str:
-        with address.connect(TlsSettings(), PATIENCE_S) as connection:
-            return str(connection.getpeername()[0])
-
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr("node.api.client.address.LOOKUP_WAIT_S", 0.0)
-    with socket.create_server(("127.0.0.1", 0)) as first:
-        address = AgentAddress("http", "moving.example", first.getsockname()[1])
-        assert peer() == "127.0.0.1"
-    with socket.create_server(("127.0.0.3", address.port)):
-        ips[:] = ["127.0.0.2", "127.0.0.3"]
-        assert peer() == "127.0.0.3"
+    with socket.create_server(("127.0.0.1", 0)) as old:
+        address = AgentAddress("http", "moving.example", old.getsockname()[1])
+        assert peer_of(address) == "127.0.0.1"
+        with socket.create_server(("127.0.0.3", address.port)):
+            ips[:] = ["127.0.0.2", "127.0.0.3"]
+            assert peer_of(address) == "127.0.0.3"
+
+
+def test_the_blocking_client_connects_at_the_limit_of_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The job of ``lictor lock`` can reach that limit, and the session must still be renewed."""
+    with socket.create_server(("127.0.0.1", 0)) as server, monkeypatch.context() as limit:
+        address = AgentAddress("http", "localhost", server.getsockname()[1])
+        assert peer_of(address) == "127.0.0.1"
+        limit.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        assert peer_of(address) == "127.0.0.1"
+
+
+def peer_of(address: AgentAddress) -> str:
+    with address.connect(TlsSettings(), PATIENCE_S) as connection:
+        return str(connection.getpeername()[0])
 
 
 def test_a_process_exits_while_a_lookup_hangs() -> None:
