@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import replace
 
 import pytest
@@ -93,6 +94,19 @@ def test_generated_cases_with_envoy() -> None:
     need_envoy()
     with running_envoy(CA) as envoy:
         assert {seed: found for seed in SEEDS if (found := differences(generate(seed, ENVOY_ROUTES), envoy))} == {}
+
+
+@pytest.mark.external
+def test_envoy_cuts_a_large_rejection_of_an_unfinished_upload_for_a_slow_reader() -> None:
+    need_envoy()
+    call = Call(LARGE, Body(300_000), responds="instead", server_closes=True)
+    case = one_call(call, route="envoys", client_writes=SLOW, client_reads=SLOW)
+    assert differences(replace(case, route="sidecars")) == []
+    with running_envoy(CA) as envoy:
+        assert differences(replace(case, client_reads=Pace()), envoy) == []
+        assert differences(replace(case, calls=(replace(call, response=Body(3000)),)), envoy) == []
+        (loss,) = differences(case, envoy)
+    assert re.search(r"complete became \[413\] \d+ bytes .* error$", loss)
 
 
 async def keep_sending(wire: Wire) -> None:

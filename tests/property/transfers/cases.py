@@ -45,6 +45,10 @@ class Pace(NamedTuple):
     """After this many bytes, it does nothing for ``pause_s``."""
     pause_s: float = 0.0
 
+    @property
+    def is_slow(self) -> bool:
+        return bool(self.bytes_per_s or self.pause_s)
+
 
 @dataclass(frozen=True)
 class Body:

@@ -156,9 +156,8 @@ def _is_reset_early(case: Case, call: Call, direct: Received, proxied: Received)
     """`Difference.LARGE_EARLY_RESPONSE`: whether a slow caller got the start of a response, and then an error."""
     is_from_envoy = case.route == "envoy-callee" and case.parses_http and case.client == "h2"
     is_large_and_early = call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
-    reads_slowly = bool(case.client_reads.bytes_per_s or case.client_reads.pause_s)
     is_cut = proxied.end == "error" and proxied.statuses == direct.statuses and proxied.is_start_of(call.response)
-    return is_from_envoy and is_large_and_early and reads_slowly and is_cut
+    return is_from_envoy and is_large_and_early and case.client_reads.is_slow and is_cut
 
 
 def _summary(case: Case, seen: Observations) -> dict[str, object]:

@@ -12,6 +12,7 @@ from tests.support.timing.socket_time import pause
 
 UPGRADE = b"connection: upgrade\r\nupgrade: tcp\r\n"
 CLOSE = b"connection: close\r\n"
+INSTANT_S = 0.001
 
 
 class _GaveUp(Exception):
@@ -194,6 +195,10 @@ async def _serve_request(case: Case, wire: Wire, seen: Observations) -> bool:
             await reading
         if call.responds == "after" and request.end != "complete":
             return False
+        if is_early and case.calls_envoy and case.client_reads.is_slow:
+            # Envoy cuts this response if the upload is unfinished. The case's paces must decide that, and not the
+            # scheduler, so whatever is due at this instant goes first.
+            await pause(INSTANT_S)
         await wire.write(head)
         await _write_body(wire, call.response, ends_after=None if is_early else reading)
     if call.response.cut == "reset":
