@@ -189,9 +189,13 @@ class IngressListener:
             transport.abort()
 
     @property
+    def has_handshakes(self) -> bool:
+        return bool(self._handshaking)
+
+    @property
     def busy(self) -> bool:
         """Whether any client is connected or in a handshake."""
-        return bool(self._handshaking or self.upstream.connections)
+        return self.has_handshakes or bool(self.upstream.connections)
 
     def close(self) -> None:
         """Abort the handshakes in progress."""

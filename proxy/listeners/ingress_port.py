@@ -124,6 +124,11 @@ class IngressPort:
                 return listener
         return None
 
+    @property
+    def has_handshakes(self) -> bool:
+        """Whether a connection has reached no listener yet."""
+        return bool(self._waiting)
+
     def tick(self, now: float) -> None:
         """Close the connections whose first bytes are overdue at ``now``, in monotonic seconds."""
         for preread, _ in list(takewhile(lambda item: item[1][0] <= now, self._waiting.items())):

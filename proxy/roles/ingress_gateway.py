@@ -97,6 +97,12 @@ class IngressGatewayRole(Role):
     def _all(self) -> list[IngressListener]:
         return [*self.listeners.values(), *self._removed]
 
+    @property
+    def has_handshakes(self) -> bool:
+        """Whether a connection has been accepted, but does not count as a call yet."""
+        at_ports = any(port.has_handshakes for port in self._ports.values())
+        return at_ports or any(listener.has_handshakes for listener in self._all())
+
     def tick(self, now: float, *, sweep: bool) -> None:
         self._context.options.ticket_secret.advance(time.time())
         for port in self._ports.values():

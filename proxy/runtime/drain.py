@@ -50,7 +50,9 @@ class Drain:
                 await _wait_until(
                     lambda: not (self.app_runs or roles.inbound_call_count()) or clock() >= last_calls_at
                 )
-                if not replaced:
+                if replaced:  # a client may already have sent its request, and cannot know that it is safe to retry
+                    await _wait_until(lambda: not roles.ingress.has_handshakes)
+                else:
                     self._context.ports.close()
                     roles.transparent.stop_listening()
                     self._context.upstreams.drain()

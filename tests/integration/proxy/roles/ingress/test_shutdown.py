@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 from tests.support.gateways.ingress import PARENTS, Gateway, certificate_for, gateway, https, to_all
-from tests.support.promises import eventually, promptly
+from tests.support.gateways.requests import client, shown
+from tests.support.gateways.shared_ports import TLS, connected
+from tests.support.promises import PATIENCE_S, eventually, promptly
 from tests.support.sidecars.agentless import Mesh
 
 
@@ -41,6 +43,15 @@ async def slow() -> AsyncIterator[tuple[Gateway, SlowApp]]:
             yield edge, slow
 
 
+@asynccontextmanager
+async def accepted(edge: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Yield the gateway's only connection, on which nothing has been sent."""
+    async with connected(edge.port) as connection:
+        await shown(edge.port, "shop.example")  # connections are accepted in order
+        await eventually(lambda: not edge.member.sidecar.roles.ingress.listeners["web"].upstream.connections)
+        yield connection
+
+
 @pytest.mark.external
 async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
@@ -52,6 +63,33 @@ async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow:
             pass
     app.goes_on.set()
     assert [await call for call in calls] == [(200, "1.1", "first-last"), (200, "2", "first-last")]
+
+
+@pytest.mark.parametrize("shares_port", [False, True])
+async def test_a_replaced_gateway_serves_a_client_whose_handshake_is_unfinished(
+    slow: tuple[Gateway, SlowApp], shares_port: bool
+) -> None:
+    edge, app = slow
+    app.goes_on.set()
+    if shares_port:
+        listeners = [{"Name": "web", "TLS": TLS}, {"Name": "b", "Hostname": "b.example", "TLS": TLS}]
+        services = {one.service: one for one in edge.member.mesh.members}
+        routes = {("http-route", "site"): to_all("site")}
+        await edge.serve_listeners(listeners, routes, services, {"web": [certificate_for("shop.example")]})
+    async with accepted(edge) as (reader, writer):
+        draining = asyncio.create_task(edge.member.sidecar.drain(PATIENCE_S, replaced=True))
+        await eventually(lambda: edge.member.sidecar.draining)
+        await writer.start_tls(client(), server_hostname="shop.example")
+        writer.write(b"GET / HTTP/1.1\r\nHost: shop.example\r\n\r\n")
+        assert (await reader.read()).endswith(b"first-last")
+    async with promptly():
+        await draining
+
+
+async def test_a_stopping_gateway_does_not_wait_for_a_handshake(slow: tuple[Gateway, SlowApp]) -> None:
+    edge, _ = slow
+    async with accepted(edge), promptly():
+        await edge.member.sidecar.drain(PATIENCE_S)
 
 
 @pytest.mark.external
