@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from node.backend.protocol import key_rpcs
 from node.backend.protocol.ca_rpcs import GetCaSchedules
 from node.backend.protocol.operator_rpcs import OpenKeys, RenewAcmeCertificate, SealKey
+from node.errors import PkiError
 from node.jobs import ServerJob
 from node.security.ca.key_ring import key_id
 from node.security.join_port.secret import PUBLIC_JOIN_KEY
@@ -49,7 +51,7 @@ def _add_cluster_keys(core: ServerCore, keys: ClusterKeys, hosts: Hosts) -> None
     core.handlers.add(key_rpcs.RotateKey, keys.rotate)
     core.handlers.add(key_rpcs.RetireKeys, keys.retire)
     core.handlers.add(key_rpcs.ImportKeys, keys.import_keys)
-    core.handlers.add(key_rpcs.SetRecoveryKey, keys.set_recovery_key)
+    core.handlers.add(key_rpcs.SetRecoveryKey, partial(_set_recovery_key, keys, hosts))
     core.handlers.add(key_rpcs.GetKeyRing, securing.status)
     core.handlers.add(key_rpcs.Secure, securing.start)
     core.handlers.add(key_rpcs.ListExposedSecrets, securing.exposed)
@@ -58,6 +60,13 @@ def _add_cluster_keys(core: ServerCore, keys: ClusterKeys, hosts: Hosts) -> None
     core.handlers.add(key_rpcs.GetProtection, backups.status)
     core.lifecycle.add_job(ServerJob.CLUSTER_KEYS, partial(keys.run, core.consensus.has_caught_up))
     core.lifecycle.add_job(ServerJob.SECURING, partial(securing.run, core.is_leading))
+
+
+async def _set_recovery_key(keys: ClusterKeys, hosts: Hosts, request: key_rpcs.SetRecoveryKey) -> None:
+    """The next backup must contain the node CA, which a server that has just started may not have stored yet."""
+    with suppress(PkiError):  # the servers log an unusable CA key, and the other keys still need a backup
+        await hosts.certificates.share_key()
+    await keys.set_recovery_key(request)
 
 
 def _add_ca_rotation(core: ServerCore, hosts: Hosts) -> None:

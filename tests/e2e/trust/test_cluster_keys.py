@@ -270,16 +270,27 @@ async def test_secure_keeps_existing_links(tmp_path: Path, monkeypatch: pytest.M
         assert await server.federation._joins._join_all([other.node.rpc_endpoint]) == (False, ""), "no warning"
 
 
-async def test_a_backup_has_the_join_key_that_protects_its_node_ca(tmp_path: Path) -> None:
+async def test_the_first_backup_has_the_node_ca_and_the_join_key_that_protects_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.server.duties.periodic.REPORT_INTERVAL_S", 3600.0)  # no round has stored the CA yet
     recovery, backup, extracted = tmp_path / "recovery.key", tmp_path / "backup.snap", TlsFiles(tmp_path / "new")
     async with federation(tmp_path, datacenters=0) as fed:
         dc = fed.add("dc1")
         files = TlsFiles(dc.config.tls_dir)
         write_private(files.join_key, b"j" * 32)
         await dc.start()
-        await dc.put("/v1/operator/join-token", {})  # the servers share the node CA
         assert await lictor(dc, "operator keys recovery-file", recovery) == 0
         assert await lictor(dc, "snapshot save", backup) == 0
     assert main(["snapshot", "keys", f"-recovery-file={recovery}", f"-dir={extracted.directory}", str(backup)]) == 0
     for name in ("join.key", "cluster.key", "ca.pem", "ca-key.pem"):
         assert (extracted.directory / name).read_bytes() == (files.directory / name).read_bytes()
+
+
+async def test_a_damaged_ca_key_does_not_prevent_a_recovery_file(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=0) as fed:
+        dc = fed.add("dc1")
+        write_private(TlsFiles(dc.config.tls_dir).ca_key, b"damaged")
+        await dc.start()
+        assert await lictor(dc, "operator keys recovery-file", tmp_path / "recovery.key") == 0
+        assert (await dc.leader()).keys.state.recovery_key
