@@ -89,7 +89,7 @@ PLANTED = {
     "late_successor": ("5 --steps force_recovery:follower:1", "10 s after it reached the servers"),
     "ignored_cache": ("5 --steps restart_without_quorum:follower:1", "a proxy's policy goes back"),
     "early_server": (
-        "1 --steps " + "catch_up_slowly:follower:1 " * 16,  # only if the sidecar reconnects while its server copies
+        "3 --steps " + "catch_up_slowly:follower:1 " * 4,  # only if the sidecar reconnects while its server copies
         "a proxy's policy goes back",
     ),
     "renewed_deadlines": ("13 --steps recurring_stalls:leader:7 check_detection:leader:1", "a dead node fails"),
