@@ -16,6 +16,7 @@ from cli.commands.upgrade import (
     changes_0_10,
     changes_0_11,
     changes_0_12,
+    changes_0_13,
 )
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
@@ -32,6 +33,7 @@ RULES = {
     "0.10.0": changes_0_10.RULES,
     "0.11.0": changes_0_11.RULES,
     "0.12.0": changes_0_12.RULES,
+    "0.13.0": changes_0_13.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
@@ -41,6 +43,7 @@ NOTES = {
     "0.10.0": changes_0_10.NOTES,
     "0.11.0": changes_0_11.NOTES,
     "0.12.0": changes_0_12.NOTES,
+    "0.13.0": changes_0_13.NOTES,
 }
 
 

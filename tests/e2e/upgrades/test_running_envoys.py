@@ -15,7 +15,19 @@ import pytest
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.dev_agent import answers
-from tests.support.nodes.released import RELEASES, ROOT, V0_9, V0_10, V0_11, Agent, Release, agents, command, released
+from tests.support.nodes.released import (
+    RELEASES,
+    ROOT,
+    V0_9,
+    V0_10,
+    V0_11,
+    V0_12,
+    Agent,
+    Release,
+    agents,
+    command,
+    released,
+)
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.proxy_comparison.mesh import ENVOY, PAIRINGS, PairedMesh, Pairing, apps_and_proxies
@@ -60,7 +72,9 @@ def open_websocket(port: int) -> socket.socket:
 
 
 @pytest.mark.parametrize(
-    ("release", "status_before"), [(V0_9, 200), (V0_10, 403), (V0_11, 403)], ids=["0.9", "0.10", "0.11"]
+    ("release", "status_before"),
+    [(V0_9, 200), (V0_10, 403), (V0_11, 403), (V0_12, 403)],
+    ids=["0.9", "0.10", "0.11", "0.12"],
 )
 def test_calls_continue_and_the_missed_denial_is_enforced(
     tmp_path: Path, release: Release, status_before: int

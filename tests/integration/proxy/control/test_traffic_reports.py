@@ -36,6 +36,7 @@ from tests.support.nodes.released import (
     V0_9,
     V0_10,
     V0_11,
+    V0_12,
     Release,
     command,
     released,
@@ -236,6 +237,7 @@ def filled(kind):
         (V0_9, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_10, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_11, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_12, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )
