@@ -1,15 +1,18 @@
-"""A program that is cancelled leaves no children, however early that happens."""
+"""A program that is cancelled leaves no children, and one that exits is awaited until its output ends."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import subprocess
 
 import pytest
 
 from node.host.process_group import run_in_group
 from tests.support.nodes.processes import is_running
-from tests.support.promises import eventually, wait_until
+from tests.support.promises import PATIENCE_S, eventually, wait_until
+from tests.support.timing.both_loops import both_loops
 
 
 async def test_a_cancellation_during_the_start_kills_the_children(tmp_path, monkeypatch):
@@ -35,3 +38,20 @@ async def test_a_cancellation_during_the_start_kills_the_children(tmp_path, monk
 async def test_a_program_that_cannot_start_raises(tmp_path):
     with pytest.raises(FileNotFoundError):
         await run_in_group([str(tmp_path / "missing")], 600)
+
+
+@both_loops
+async def test_a_daemon_with_redirected_output_is_not_awaited():
+    output = bytearray()
+    script = "sleep 600 > /dev/null 2>&1 & echo $!"
+    assert await run_in_group(["sh", "-c", script], PATIENCE_S / 6, on_output=output.extend, with_stderr=True) == 0
+    assert is_running(int(output))
+    os.kill(int(output), signal.SIGKILL)
+
+
+@both_loops
+async def test_the_output_of_a_background_process_is_awaited():
+    output = bytearray()
+    script = "(while kill -0 $$ 2> /dev/null; do :; done; echo late >&2) &"
+    assert await run_in_group(["sh", "-c", script], PATIENCE_S, on_output=output.extend, with_stderr=True) == 0
+    assert output == b"late\n"
