@@ -32,6 +32,8 @@ _METADATA = re.compile(r"(?:^|\.)(?:node_?)?meta$", re.IGNORECASE)
 _SPACE, _BACKSLASH = b" \\"
 _EDGE_WHITESPACE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
 """Matches a string with leading or trailing whitespace, in compact JSON."""
+_ESCAPE = re.compile(r"\\(?:ud[89ab]\w\w\\ud[c-f]\w\w|(?P<half>ud[89a-f][0-9a-f]{2})|\\)", re.IGNORECASE)
+"""Matches a surrogate pair, half of one, or an escaped backslash."""
 _SHAPES = bytes.maketrans(b"{123456789", b"[000000000")
 _LONG_NUMBER = b"0" * len(str(NUMBER_MAX))
 
@@ -93,6 +95,12 @@ def decode_json(data: bytes) -> tuple[Any, bool]:
     except RecursionError:
         raise BadText(TOO_DEEP) from None
     return value, (_SPACE in compact or _BACKSLASH in compact) and _EDGE_WHITESPACE.search(compact) is not None
+
+
+def with_valid_characters(data: bytes) -> bytes:
+    """Return a JSON text in UTF-8, with U+FFFD for each invalid byte and half of a surrogate pair, as Go reads it."""
+    text = data.decode(json.detect_encoding(data), "replace")
+    return _ESCAPE.sub(lambda escape: r"\ufffd" if escape["half"] else escape[0], text).encode()
 
 
 def _may_exceed_bounds(compact: bytes) -> bool:

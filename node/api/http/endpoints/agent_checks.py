@@ -86,7 +86,7 @@ class Update(Wire, frozen=True):
 @routes.add("PUT", "/v1/agent/check/update/{id:.*}", body=Update)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set a TTL check's status and output."""
-    body = await body_as(ctx, request, Update)
+    body = await body_as(ctx, request, Update, lossy=True)  # the status must count, whatever a program has printed
     if body.status not in (PASSING, WARNING, CRITICAL):
         raise BadRequest(f"Invalid check status: '{body.status[:40]}'")
     await ctx.agent.registrations.update_ttl(_id(request), body.status, body.output)

@@ -1,4 +1,4 @@
-"""Which parts of a request's head may be long: a filter, and what single sign-on proxies add.
+"""Which parts of a request's head may be long: a filter, a heartbeat's note, and what single sign-on proxies add.
 
 The others keep aiohttp's default limit. Routing a path or parsing a ``Content-Type`` takes quadratic time.
 """
@@ -10,8 +10,11 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
+from node.api.http.server.front.heartbeat_notes import HEARTBEAT_PATHS
+
 PART_BYTES_MAX = 8190
 _FILTER = re.compile(r"(?:^|&)filter=[^&]*")
+_NOTE = re.compile(r"(?:^|&)note=[^&]*")
 _LONG_HEADERS = (b"cookie", b"authorization", b"x-")
 
 
@@ -20,7 +23,8 @@ async def handle_if_bounded(
 ) -> web.StreamResponse:
     """Reject a request with an overlong part before it is routed."""
     path, _, query = request.raw_path.partition("?")
-    if len(path) + len(_FILTER.sub("", query, count=1)) > PART_BYTES_MAX:
+    long_parameter = _NOTE if path.startswith(HEARTBEAT_PATHS) else _FILTER
+    if len(path) + len(long_parameter.sub("", query, count=1)) > PART_BYTES_MAX:
         return web.Response(
             status=400, text=f"The URL is longer than {PART_BYTES_MAX} bytes, not counting its filter"
         )

@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from typing import Literal
 
+from node.api.http.server.front.heartbeat_notes import with_encoded_note
+
 SINGLE_VALUED = frozenset(
     {b"content-length", b"content-location", b"content-range", b"content-type"}
     | {b"etag", b"max-forwards", b"server", b"user-agent"}
@@ -42,7 +44,7 @@ def without_duplicates(head: bytes) -> bytes:
 
 
 class RequestStream:
-    """Filters a connection's request bytes: heads go through `without_duplicates`, and bodies pass unchanged.
+    """Filters a connection's request bytes: heads are repaired, and bodies pass unchanged.
 
     It tracks where each body ends. After anything it cannot follow (an upgrade, or malformed input), the rest of the
     connection passes unchanged, for aiohttp to reject.
@@ -111,7 +113,7 @@ class RequestStream:
                 self._next = "trailers"
         elif part != b"\r\n":
             self._next, self._body = _body_framing(part)
-            return without_duplicates(part)
+            return with_encoded_note(without_duplicates(part))
         return part
 
 
