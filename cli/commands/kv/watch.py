@@ -15,6 +15,7 @@ from cli.commands.kv.handler_input import encode_state
 from cli.commands.kv.lock import program
 from cli.commands.kv.new_events import NewEvents
 from cli.errors import CliError, Rejected, UsageError
+from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.flags import Args, Commands, Flag, go_bool
 from cli.terminal.output import note, print_json
 from cli.terminal.rows import ALWAYS_JSON
@@ -210,6 +211,7 @@ def watch(args: Args) -> None:
     except UsageError as error:
         raise UsageError(f"lictor watch: {error}") from None
     command = program(args)
+    stop_on_sigterm()
     if command:
         survive_app_signals()
     changes = watch_changes(Api.of(args), query, single=args.text("type") == "key")

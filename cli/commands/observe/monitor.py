@@ -9,6 +9,7 @@ from cli.api.client import API_FLAGS, Api
 from cli.api.local_nodes import cluster_dir_flag, cluster_directory, node_address, resolve_address
 from cli.api.own_agent import needs_own_agent
 from cli.errors import CliError, UsageError
+from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import JSON_LINES, level_flag, log_flags
 from cli.terminal.output import echo
@@ -36,6 +37,7 @@ def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
 @commands.add("monitor", level_flag("info"), JSON_LINES, *API_FLAGS, example="-log-level debug")
 def monitor(args: Args) -> int:
     """Stream the agent's log until Ctrl-C."""
+    stop_on_sigterm()
     format_params = {"logjson": "true"} if args.boolean("json") else {}
     for line in log_lines(Api.of(args), args.text("log-level", "info"), **format_params):
         echo(line)
@@ -80,6 +82,7 @@ def show_agent_log(args: Args) -> None:
 
 def show_log(api: Api, args: Args, *, level: str, lines: int, **params: str) -> None:
     """Print a log as the flags of `log_flags` specify. ``lines`` is the default for that flag."""
+    stop_on_sigterm()
     if not args.boolean("follow"):
         params["follow"] = "false"
     if args.boolean("json"):
