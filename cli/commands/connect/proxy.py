@@ -14,6 +14,7 @@ from cli.commands.connect.serving import apply_log_format
 from cli.errors import UsageError, UserFacingError
 from cli.terminal.flags import Args, port
 from cli.terminal.output import note
+from node.host.temporary import temporary_directory
 from node.processes.sidecar.registered import fetch_registration
 from node.processes.sidecar.startup import RetryingApi
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
@@ -87,7 +88,7 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
         entry.setdefault("port", registration["Port"])
         if registration["Address"] and not (entry["port"] or args.given("listen")):
             entry["public_address"] = LOOPBACK  # it only makes calls, perhaps from another host than the instance's
-    with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:
+    with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json", dir=temporary_directory()) as file:
         file.write(json.dumps({"services": [entry]}))
         file.flush()
         try:

@@ -25,6 +25,7 @@ from node.config.state_ownership import reject_consul_directory
 from node.errors import ConfigErrors, NodeError
 from node.host.directory import HostDirectory
 from node.host.installation import envoy_install_command, xds_available
+from node.host.temporary import temporary_directory
 from node.processes.startup.consul_start import ConsulStart
 from node.processes.startup.join_certificates import usable_certificates
 from node.security.tls.https import check_https_files
@@ -77,7 +78,7 @@ def _check_cluster_file(agent: ConsulAgent) -> None:
     """Generate and load ``cluster.toml``, as the agent does. Raises NodeError."""
     if name_problem(agent.node):  # which is already reported
         agent = replace(agent, node="node")
-    with tempfile.TemporaryDirectory(prefix="lictor-validate-") as directory:
+    with tempfile.TemporaryDirectory(prefix="lictor-validate-", dir=temporary_directory()) as directory:
         check_https_files(ConsulStart(agent, Path(directory)).write(agent))
 
 

@@ -22,6 +22,7 @@ from typing import Any, TextIO
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.host.installation import envoy_install_command
+from node.host.temporary import temporary_directory
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.ready_line import READY
 from node.processes.sidecar.run import DEREGISTER_WAIT_S
@@ -64,7 +65,7 @@ class EnvoyPlan:
 @contextmanager
 def _bootstrap_file(config: dict[str, Any]) -> Iterator[tuple[str, int]]:
     """Write Envoy's bootstrap, which may contain a token, to an unnamed file; yield (path, descriptor)."""
-    with tempfile.TemporaryFile() as file:
+    with tempfile.TemporaryFile(dir=temporary_directory()) as file:
         file.write(json.dumps(config).encode())
         file.flush()
         file.seek(0)
@@ -124,7 +125,10 @@ class EnvoyRun:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal)
-        with _bootstrap_file(self.plan.bootstrap) as (path, descriptor), tempfile.TemporaryDirectory() as directory:
+        with (
+            _bootstrap_file(self.plan.bootstrap) as (path, descriptor),
+            tempfile.TemporaryDirectory(dir=temporary_directory()) as directory,
+        ):
             self._admin_file = Path(directory) / "admin"
             self._admin_file = Path(_value_of("--admin-address-path", self.plan.arguments) or self._admin_file)
             command = [self.plan.binary, *command_line(path, str(self._admin_file), self.plan.arguments)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -139,3 +140,19 @@ def test_a_sidecar_is_validated_as_its_registration_would(tmp_path: Path, capsys
     (tmp_path / "agent.hcl").write_text(f'{AGENT} service {{ name = "web" port = 80 connect {{ {sidecar} }} }}')
     assert main(["validate", str(tmp_path)]) == 0
     assert "it will not be registered: its sidecar is invalid: check 'open'" in "".join(capsys.readouterr())
+
+
+def test_without_a_temporary_directory_it_uses_shared_memory_or_names_the_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def read_only_root() -> str:
+        raise FileNotFoundError("No usable temporary directory found")
+
+    file = tmp_path / "agent.hcl"
+    file.write_text(AGENT)
+    monkeypatch.setattr(tempfile, "gettempdir", read_only_root)
+    monkeypatch.setattr("node.host.temporary.MEMORY", str(tmp_path))
+    assert main(["validate", str(file)]) == 0
+    monkeypatch.setattr("node.host.temporary.MEMORY", str(tmp_path / "missing"))
+    assert main(["validate", str(file)]) == 1
+    assert "set TMPDIR to a writable directory" in capsys.readouterr().err
