@@ -6,7 +6,7 @@ A module declares its metrics once, at import, and updates them as events happen
     _QUERIES.labels("SRV").add()
 
 Names and units follow Prometheus conventions: counters end in ``_total``, timings in ``_seconds``. The optional
-``consul`` argument gives the name of the equivalent Consul metric, so that Consul dashboards work.
+``consul`` argument gives the name of the equivalent Consul metric, under which it is exported too.
 ``GET /v1/agent/metrics`` returns all metrics.
 """
 
@@ -16,7 +16,7 @@ import math
 import time
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Generic, TypeVar
 
@@ -42,16 +42,60 @@ class Counter:
         self.value += amount
 
 
+class Statistics:
+    """The count, sum and spread of some durations, in seconds."""
+
+    __slots__ = ("count", "max", "min", "sum", "sum_of_squares")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sum = 0.0
+        self.sum_of_squares = 0.0
+        self.min = math.inf
+        self.max = 0.0
+
+    def add(self, seconds: float) -> None:
+        """Include a duration."""
+        self.count += 1
+        self.sum += seconds
+        self.sum_of_squares += seconds * seconds
+        if seconds < self.min:
+            self.min = seconds
+        if seconds > self.max:
+            self.max = seconds
+
+    @classmethod
+    def combined(cls, parts: Iterable[Statistics]) -> Statistics:
+        """Return the statistics of all durations in these parts."""
+        total = cls()
+        for part in parts:
+            total.count += part.count
+            total.sum += part.sum
+            total.sum_of_squares += part.sum_of_squares
+            total.min = min(total.min, part.min)
+            total.max = max(total.max, part.max)
+        return total
+
+    def deviation(self) -> float:
+        """Return the sample standard deviation, or 0 for fewer than two durations."""
+        if self.count < 2:
+            return 0.0
+        variance = (self.sum_of_squares - self.sum**2 / self.count) / (self.count - 1)
+        return math.sqrt(max(variance, 0.0))  # rounding can make it negative
+
+
 class Timing:
     """A histogram of durations, with their count, their sum and the most recent observations."""
 
-    __slots__ = ("_recent", "buckets", "count", "sum_s")
+    __slots__ = ("_recent", "buckets", "count", "interval", "sum_s")
 
     def __init__(self) -> None:
         self.count = 0
         self.sum_s = 0.0
         self.buckets = [0] * (len(BOUNDS_S) + 1)
         """Observations up to each of `BOUNDS_S`, and above the last; not cumulative."""
+        self.interval = Statistics()
+        """The observations in the current interval of Consul's JSON format."""
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
 
     def observe(self, seconds: float) -> None:
@@ -59,6 +103,7 @@ class Timing:
         self.count += 1
         self.sum_s += seconds
         self.buckets[bisect_left(BOUNDS_S, seconds)] += 1
+        self.interval.add(seconds)
         self._recent.append((time.monotonic(), seconds))
 
     @contextmanager
@@ -93,6 +138,8 @@ class Metric(Generic[Series]):
         self.name, self.help, self.label_names = name, help, labels
         self.consul = consul
         """Its name in Consul's agent, such as ``consul.raft.commitTime``, or a map from label value to name."""
+        self.count_events: Callable[..., float] | None = None
+        """See `timing`."""
         self._kind: type[Series] = kind
         self._series: dict[tuple[str, ...], Series] = {}
 
@@ -122,9 +169,21 @@ def counter(name: str, help: str, *labels: str, consul: str | Mapping[str, str] 
     return _register(COUNTERS, Metric(Counter, name, help, labels, consul))
 
 
-def timing(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Timing]:
-    """Declare a timing. The Consul equivalent is reported in milliseconds."""
-    return _register(TIMINGS, Metric(Timing, name, help, labels, consul))
+def timing(
+    name: str,
+    help: str,
+    *labels: str,
+    consul: str | Mapping[str, str] = "",
+    count_events: Callable[..., float] | None = None,
+) -> Metric[Timing]:
+    """Declare a timing. The Consul equivalent is reported in milliseconds.
+
+    If only some events are timed, ``count_events`` takes the label values and returns the number of all. That is the
+    Consul equivalent's count.
+    """
+    metric = Metric(Timing, name, help, labels, consul)
+    metric.count_events = count_events
+    return _register(TIMINGS, metric)
 
 
 def _register(metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Metric[Series]:

@@ -126,6 +126,7 @@ class AgentDebugConfig(TypedDict):
     SerfAdvertiseAddrLAN: NotRequired[str]
     SerfPortLAN: NotRequired[int]
     ServerMode: bool
+    Telemetry: NotRequired[TelemetryConfig]
 
 
 class AgentHost(TypedDict):
@@ -2140,6 +2141,12 @@ class TappedCall(TypedDict):
     Gateway: NotRequired[str]
     Host: NotRequired[str]
     GRPCStatus: NotRequired[str]
+
+
+class TelemetryConfig(TypedDict):
+    """`node.api.http.responses.agent.TelemetryConfig`."""
+
+    MetricsPrefix: NotRequired[str]
 
 
 class TemplateVariables(TypedDict):

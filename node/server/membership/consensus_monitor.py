@@ -26,6 +26,7 @@ from node.backend.protocol.consensus_rpcs import (
 )
 from node.backend.protocol.declarations import A, OperatorRpc
 from node.errors import NodeError
+from node.observability.consul_metrics import FOLLOWER_CONTACT
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.repair_admission import recent_repairs
@@ -86,6 +87,7 @@ class ConsensusMonitor:
             if self._replica.is_leader:
                 status = self._replica.status()
                 self._sample(status, asyncio.get_running_loop().time())
+                _record_follower_contact(status)
                 round_trips_s = _round_trips_s(status)
             self._round_trips_s.append(round_trips_s)
 
@@ -184,6 +186,13 @@ class ConsensusMonitor:
             return await call_server(connection, rpc, QUERY_TIMEOUT_S)
         except NodeError:  # it is busy, or its release lacks the RPC
             return default
+
+
+def _record_follower_contact(status: RaftStatus) -> None:
+    """Update Consul's metric. As there, only the voters count, because the leader depends on them."""
+    for member in status.members:
+        if member.voter and member.id in status.last_contact_s:
+            FOLLOWER_CONTACT.observe(status.last_contact_s[member.id])
 
 
 def _round_trips_s(status: RaftStatus) -> dict[str, float]:

@@ -171,6 +171,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "GRPCTLSPort": options.grpc_tls_port or -1,
             "AdvertiseAddrLAN": member.addr,
             "Logging": {"LogLevel": options.log_level},
+            "Telemetry": {"MetricsPrefix": "consul"},
             "SerfAdvertiseAddrLAN": f"tcp://{host_port(member.addr, member.port)}",
             "SerfPortLAN": options.join_port,
             "OpenFilesMax": resource.getrlimit(resource.RLIMIT_NOFILE)[1],

@@ -7,11 +7,13 @@ its unit and type: a summary in milliseconds where Lictor has a histogram in sec
 from __future__ import annotations
 
 import math
+import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from raftstate.metrics import BOUNDS_S, COUNTERS, RECENT_S, TIMINGS, Metric, Timing, quantile
+from node.observability.consul_metrics import INTERVAL_S, Interval, consul_counters, consul_timings
+from raftstate.metrics import BOUNDS_S, COUNTERS, RECENT_S, TIMINGS, Metric, Statistics, quantile
 
 QUANTILES = (0.5, 0.9, 0.99)
 Labels = tuple[tuple[str, str], ...]
@@ -27,7 +29,7 @@ class Sample(NamedTuple):
 
 def prometheus_name(name: str) -> str:
     """Return a metric name in Prometheus syntax."""
-    return name.replace(".", "_")
+    return name.replace(".", "_").replace("-", "_")
 
 
 def sample_type(name: str) -> str:
@@ -35,9 +37,10 @@ def sample_type(name: str) -> str:
     return "counter" if name.endswith("_total") else "gauge"
 
 
-def prometheus(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> str:
+def prometheus(descriptions: Mapping[str, str], samples: Iterable[Sample], *, is_leader: bool = False) -> str:
     """Return all metrics as Prometheus text. ``descriptions`` has the description of each gauge."""
-    lines = [*gauge_lines(descriptions, samples), *_counter_lines(), *_timing_lines()]
+    lines = [*gauge_lines(descriptions, samples), *_counter_lines(), *_histogram_lines()]
+    lines += _summary_lines(is_leader=is_leader)
     return "\n".join(lines) + "\n"
 
 
@@ -55,12 +58,12 @@ def _counter_lines() -> Iterator[str]:
     for name, metric in sorted(COUNTERS.items()):
         yield from _header_lines(name, metric.help, "counter")
         yield from (f"{name}{_labels(labels)} {_number(item.value)}" for labels, item in _labelled(metric))
-    for name, (help, series) in sorted(_by_consul_name(COUNTERS).items()):
-        yield from _header_lines(name, help, "counter")
-        yield f"{prometheus_name(name)} {_number(sum(item.value for item in series))}"
+    for name, counter in sorted(consul_counters().items()):
+        yield from _header_lines(name, counter.help, "counter")
+        yield f"{prometheus_name(name)} {_number(counter.value)}"
 
 
-def _timing_lines() -> Iterator[str]:
+def _histogram_lines() -> Iterator[str]:
     for name, metric in sorted(TIMINGS.items()):
         yield from _header_lines(name, metric.help, "histogram")
         for labels, item in _labelled(metric):
@@ -70,16 +73,15 @@ def _timing_lines() -> Iterator[str]:
                 yield f"{name}_bucket{_labels((*labels, ('le', _number(bound))))} {total}"
             yield f"{name}_sum{_labels(labels)} {_number(item.sum_s)}"
             yield f"{name}_count{_labels(labels)} {total}"
-    for name, (help, timings) in sorted(_by_consul_name(TIMINGS).items()):
-        recent_ms = _recent_ms(timings)
-        yield from _header_lines(name, help, "summary")
+
+
+def _summary_lines(*, is_leader: bool) -> Iterator[str]:
+    for name, timing in sorted(consul_timings(is_leader=is_leader).items()):
+        recent_ms = sorted(seconds * 1000 for series in timing.series for seconds in series.recent())
+        yield from _header_lines(name, timing.help, "summary")
         yield from (f'{prometheus_name(name)}{{quantile="{q}"}} {_number(quantile(recent_ms, q))}' for q in QUANTILES)
-        yield f"{prometheus_name(name)}_sum {_number(sum(timing.sum_s for timing in timings) * 1000)}"
-        yield f"{prometheus_name(name)}_count {sum(timing.count for timing in timings)}"
-
-
-def _recent_ms(timings: list[Timing]) -> list[float]:
-    return sorted(seconds * 1000 for timing in timings for seconds in timing.recent())
+        yield f"{prometheus_name(name)}_sum {_number(sum(series.sum_s for series in timing.series) * 1000)}"
+        yield f"{prometheus_name(name)}_count {_number(timing.events)}"
 
 
 def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
@@ -87,38 +89,53 @@ def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
         yield tuple(zip(metric.label_names, values, strict=True)), series
 
 
-def _by_consul_name(metrics: Mapping[str, Metric[Any]]) -> dict[str, tuple[str, list[Any]]]:
-    """Return (help, series) by Consul's name, omitting metrics that have none."""
-    by_name: dict[str, tuple[str, list[Any]]] = {}
-    for metric in metrics.values():
-        for values, series in metric.series():
-            name = metric.consul if isinstance(metric.consul, str) else metric.consul.get(values[0], "")
-            if name:
-                by_name.setdefault(name, (metric.help, []))[1].append(series)
-    return by_name
+def as_json(samples: Iterable[Sample], interval: Interval, *, is_leader: bool = False) -> dict[str, Any]:
+    """Return all metrics in Consul's JSON format.
 
-
-def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
-    """Return all metrics in Consul's JSON format. Counts and sums are cumulative since the process started."""
+    Consul's counters and timings cover the interval. Lictor's counts and sums are totals since the process started.
+    """
     counters = [
         _json_row(name, labels, item.value, item.value, [])
         for name, metric in sorted(COUNTERS.items())
         for labels, item in _labelled(metric)
     ]
-    for name, (_, series) in sorted(_by_consul_name(COUNTERS).items()):
-        total = sum(item.value for item in series)
-        counters.append(_json_row(name, (), total, total, []))
+    counters += [_interval_counter(name, interval) for name in sorted(consul_counters())]
     timings = [
         _json_row(name, labels, item.count, item.sum_s, item.recent())
         for name, metric in sorted(TIMINGS.items())
         for labels, item in _labelled(metric)
     ]
-    for name, (_, series) in sorted(_by_consul_name(TIMINGS).items()):
-        count = sum(item.count for item in series)
-        total_ms = sum(item.sum_s for item in series) * 1000
-        timings.append(_json_row(name, (), count, total_ms, _recent_ms(series)))
+    timings += [_interval_timing(name, interval) for name in sorted(consul_timings(is_leader=is_leader))]
     gauges = [{"Name": sample.name, "Value": sample.value, "Labels": dict(sample.labels)} for sample in samples]
-    return {"Gauges": gauges, "Points": [], "Counters": counters, "Samples": timings}
+    # Collectors store the rows under this time, so an interval that they read twice is stored once.
+    timestamp = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(interval.started_at))
+    return {"Timestamp": timestamp, "Gauges": gauges, "Points": [], "Counters": counters, "Samples": timings}
+
+
+def _interval_counter(name: str, interval: Interval) -> dict[str, Any]:
+    """Return a counter's row. Consul treats each event as a value of 1."""
+    count = interval.counts.get(name, 0.0)
+    row = _interval_row(name, count, count)
+    if count:
+        row.update(Min=1.0, Max=1.0, Mean=1.0)
+    return row
+
+
+def _interval_timing(name: str, interval: Interval) -> dict[str, Any]:
+    """Return a timing's row, in milliseconds. Its distribution is that of the events that were timed."""
+    durations = interval.durations.get(name, Statistics())
+    row = _interval_row(name, interval.counts.get(name, 0.0), durations.sum * 1000)
+    if durations.count:
+        row["Min"] = durations.min * 1000
+        row["Max"] = durations.max * 1000
+        row["Mean"] = durations.sum * 1000 / durations.count
+        row["Stddev"] = durations.deviation() * 1000
+    return row
+
+
+def _interval_row(name: str, count: float, total: float) -> dict[str, Any]:
+    """Return a row without a distribution. As in Consul, its rate is the sum per second."""
+    return _json_row(name, (), count, total, []) | {"Rate": total / INTERVAL_S}
 
 
 def _json_row(name: str, labels: Labels, count: float, total: float, recent: list[float]) -> dict[str, Any]:

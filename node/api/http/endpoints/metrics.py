@@ -8,7 +8,9 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 from aiohttp import web
@@ -18,8 +20,7 @@ from node.api.http.endpoints.exposition import Sample, as_json, prometheus
 from node.api.http.requests.context import AGENT_READ, Context, Routes
 from node.api.http.responses.agent import AgentMetrics
 from node.api.http.responses.respond import json_response
-from node.backend.fairness.subtasks import gather
-from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus, GetCaSchedules, GetExternalCa
+from node.backend.protocol.ca_rpcs import MESH, CaSchedule, ExternalCaStatus, GetCaSchedules, GetExternalCa
 from node.backend.protocol.key_rpcs import GetProtection
 from node.backend.protocol.operator_rpcs import (
     AutopilotHealth,
@@ -32,6 +33,7 @@ from node.backend.protocol.operator_rpcs import (
 from node.backend.protocol.peering_rpcs import GetPeerLinks
 from node.backend.protocol.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from node.multicluster.federation.api import UP
+from node.observability.consul_metrics import INTERVALS, LAST_CONTACT
 from node.tasks import supervisor
 from proxy.telemetry.job_metrics import JOB_METRICS, job_samples
 from raftstate.model.proxy.jobs import JobStatus
@@ -39,6 +41,8 @@ from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.model.rows.peering import PENDING, Peering
 
 routes = Routes("metrics", read=AGENT_READ)
+
+OPENMETRICS_TYPE = "application/openmetrics-text"
 
 HELP_TEXTS = {
     "lictor.agent.services": "Services registered with this agent.",
@@ -89,15 +93,19 @@ HELP_TEXTS = {
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
     "consul.peering.healthy": "Whether the link of a peering is up, by peer_name and peer_id: 1 or 0.",
     "consul.peering.exported_services": "Services that are exported, by peer_name and peer_id.",
-    "consul.runtime.alloc_bytes": "Peak resident memory since the process started.",
+    "consul.mesh.active-root-ca.expiry": "Seconds until the mesh's root certificate expires (servers only).",
+    "consul.runtime.alloc_bytes": "Resident memory.",
+    "consul.runtime.sys_bytes": "Resident memory.",
     "consul.runtime.num_goroutines": "Tasks in the event loop.",
     "consul.server.isLeader": "Whether this server is the Raft leader: 1 or 0.",
     "consul.raft.lastIndex": "Index of the last log entry.",
     "consul.raft.commitIndex": "Index of the last committed log entry.",
     "consul.raft.appliedIndex": "Index of the last log entry that is applied to the state.",
-    "consul.raft.leader.lastContact": "Milliseconds since this server last heard from the leader.",
+    "consul.raft.last_index": "Index of the last log entry.",
+    "consul.raft.applied_index": "Index of the last log entry that is applied to the state.",
+    LAST_CONTACT: "Milliseconds since this server last heard from the leader.",
     "consul.raft.peers": "Servers in the Raft configuration.",
-    "consul.autopilot.healthy": "Whether every server is healthy: 1 or 0 (leader only).",
+    "consul.autopilot.healthy": "Whether every server is healthy: 1 or 0 on the leader, 0 on a server without one.",
     "consul.autopilot.failure_tolerance": "Servers that may fail before writes stop (leader only).",
     "consul.state.nodes": "Nodes in the catalog.",
     "consul.state.service_instances": "Service instances in the catalog.",
@@ -113,25 +121,31 @@ _STATE_IN_CONSUL = {
 }
 
 
-async def gauges(ctx: Context) -> list[Sample]:
-    """Return the current values of this node's gauges."""
+async def gauges(ctx: Context, status: Mapping[str, Any] | None) -> list[Sample]:
+    """Return the current values of this node's gauges. ``status`` is a server's Raft status."""
     samples = [*_agent_gauges(ctx), *_process_gauges(ctx)]
     samples += [Sample(name, value, labels) for name, labels, value in job_samples(supervisor())]
     if ctx.agent.options.is_server:
-        status, rows = await gather(try_operator(ctx, GetRaftStatus()), try_operator(ctx, GetRowCounts()))
-        samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
+        samples += _raft_gauges(status or {})
+        samples += _state_gauges(await try_operator(ctx, GetRowCounts()) or {})
         samples += _link_gauges(await try_operator(ctx, GetFederation()))
         samples += await _peering_gauges(ctx)
         if (protection := await try_operator(ctx, GetProtection())) and (backup := protection["LastBackup"]):
             samples.append(Sample("lictor.backup.age_seconds", max(0.0, time.time() - backup["Time"])))
         samples += _ca_gauges(await try_operator(ctx, GetCaSchedules()) or ())
         samples += _external_ca_gauges(await try_operator(ctx, GetExternalCa()))
-        if status and status["state"] == "leader":
+        if _is_leader(status):
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
             certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
             samples += _acme_gauges(certificates.decode(list[AcmeCertificate]))
+        elif status and not status["leader"]:
+            samples += _autopilot_gauges(None)
     return samples
+
+
+def _is_leader(status: Mapping[str, Any] | None) -> bool:
+    return status is not None and status["state"] == "leader"
 
 
 def _agent_gauges(ctx: Context) -> Iterator[Sample]:
@@ -158,14 +172,23 @@ def _process_gauges(ctx: Context) -> Iterator[Sample]:
     yield Sample("lictor.process.cpu_seconds", usage.ru_utime + usage.ru_stime)
     yield Sample("lictor.process.rss_bytes_max", usage.ru_maxrss * 1024)
     yield Sample("lictor.process.uptime_seconds", time.time() - ctx.agent.started_at)
-    yield Sample("consul.runtime.alloc_bytes", usage.ru_maxrss * 1024)
+    if (resident_bytes := _resident_bytes()) is not None:
+        yield Sample("consul.runtime.alloc_bytes", resident_bytes)
+        yield Sample("consul.runtime.sys_bytes", resident_bytes)
     yield Sample("consul.runtime.num_goroutines", tasks)
+
+
+def _resident_bytes() -> int | None:
+    with suppress(OSError):  # the process may have no file descriptor left
+        pages = Path("/proc/self/statm").read_bytes().split()[1]
+        return int(pages) * resource.getpagesize()
+    return None
 
 
 def _raft_gauges(status: Mapping[str, Any]) -> Iterator[Sample]:
     if not status:
         return
-    is_leader = float(status["state"] == "leader")
+    is_leader = float(_is_leader(status))
     yield Sample("lictor.raft.leader", is_leader)
     yield Sample("lictor.raft.leader_known", float(bool(status["leader"])))
     for field in ("term", "last_index", "durable_index", "commit_index", "applied_index", "snapshot_index"):
@@ -178,7 +201,10 @@ def _raft_gauges(status: Mapping[str, Any]) -> Iterator[Sample]:
     yield Sample("consul.raft.lastIndex", status["last_index"])
     yield Sample("consul.raft.commitIndex", status["commit_index"])
     yield Sample("consul.raft.appliedIndex", status["applied_index"])
-    yield Sample("consul.raft.leader.lastContact", status["last_contact_ms"])
+    yield Sample("consul.raft.last_index", status["last_index"])
+    yield Sample("consul.raft.applied_index", status["applied_index"])
+    if not is_leader:
+        yield Sample(LAST_CONTACT, status["last_contact_ms"])
     yield Sample("consul.raft.peers", len(status["members"]))
 
 
@@ -190,10 +216,13 @@ def _state_gauges(rows: dict[str, int]) -> Iterator[Sample]:
 
 
 def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
-    if health is not None:
-        for product in ("lictor", "consul"):
-            yield Sample(f"{product}.autopilot.healthy", float(health["Healthy"]))
-            yield Sample(f"{product}.autopilot.failure_tolerance", health["FailureTolerance"])
+    """``health`` is None if no leader with a quorum has reported it. Consul's recommended alert must fire then."""
+    if health is None:
+        yield Sample("consul.autopilot.healthy", 0)
+        return
+    for product in ("lictor", "consul"):
+        yield Sample(f"{product}.autopilot.healthy", float(health["Healthy"]))
+        yield Sample(f"{product}.autopilot.failure_tolerance", health["FailureTolerance"])
 
 
 def _link_gauges(federation: FederationStatus | None) -> Iterator[Sample]:
@@ -244,6 +273,8 @@ def _ca_gauges(schedules: Iterable[CaSchedule]) -> Iterator[Sample]:
         labels = (("ca", ca["Name"]),)
         yield Sample("lictor.ca.expires_seconds", ca["Expires"] - ca["Now"], labels)
         yield Sample("lictor.ca.rotation_seconds", ca["RotatesAt"] - ca["Now"], labels)
+        if ca["Name"] == MESH:
+            yield Sample("consul.mesh.active-root-ca.expiry", ca["Expires"] - ca["Now"])
         if ca["Now"] < ca["PreviousExpires"]:
             yield Sample("lictor.ca.previous_expires_seconds", ca["PreviousExpires"] - ca["Now"], labels)
 
@@ -267,10 +298,12 @@ def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:
 
 @routes.add("GET", "/v1/agent/metrics", response=AgentMetrics, text="text/plain")
 async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """This node's metrics, as JSON or, with ``?format=prometheus``, as text."""
-    samples = await gauges(ctx)
-    if request.query.get("format") == "prometheus":
-        return web.Response(text=prometheus(HELP_TEXTS, samples), content_type="text/plain", charset="utf-8")
+    """This node's metrics, as JSON or, with ``?format=prometheus`` or Prometheus's ``Accept`` header, as text."""
+    status = await try_operator(ctx, GetRaftStatus()) if ctx.agent.options.is_server else None
+    samples = await gauges(ctx, status)
+    if _wants_prometheus(request):
+        page = prometheus(HELP_TEXTS, samples, is_leader=_is_leader(status))
+        return web.Response(text=page, content_type="text/plain", charset="utf-8")
     # In JSON, Consul by default puts the host's name into the names of these gauges.
     host = socket.gethostname()
     samples = [
@@ -281,8 +314,13 @@ async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
             if item.name.startswith("consul.runtime.")
         ),
     ]
-    now = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime())
-    return json_response({"Timestamp": now, **as_json(samples)})
+    return json_response(as_json(samples, INTERVALS.last(), is_leader=_is_leader(status)))
+
+
+def _wants_prometheus(request: web.Request) -> bool:
+    accepted = ",".join(request.headers.getall("Accept", ())).split(",")
+    media_types = (item.partition(";")[0].strip().lower() for item in accepted)
+    return request.query.get("format") == "prometheus" or OPENMETRICS_TYPE in media_types
 
 
 @routes.add("GET", "/v1/agent/jobs", response=list[JobStatus])

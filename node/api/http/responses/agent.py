@@ -76,6 +76,13 @@ class LoggingConfig(TypedDict):
     LogLevel: str
 
 
+class TelemetryConfig(TypedDict):
+    """The agent's metrics settings."""
+
+    MetricsPrefix: str
+    """Always ``consul``. Collectors such as Netdata find the metrics by it."""
+
+
 class AgentDebugConfig(TypedDict):
     """Further details of the agent's configuration."""
 
@@ -100,6 +107,7 @@ class AgentDebugConfig(TypedDict):
     """-1 if xDS is not served over TLS."""
     AdvertiseAddrLAN: str
     Logging: LoggingConfig
+    Telemetry: TelemetryConfig
     SerfAdvertiseAddrLAN: str
     """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
     SerfPortLAN: int

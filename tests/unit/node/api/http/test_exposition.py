@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import statistics
 
 import pytest
 
 from node.api.http.endpoints import exposition
 from node.api.http.endpoints.exposition import Sample, as_json, prometheus
+from node.observability.consul_metrics import Intervals
 from raftstate import metrics
 from raftstate.metrics import counter, timing
 
@@ -53,7 +55,7 @@ def test_a_timing_without_recent_values_has_no_quantiles() -> None:
 def test_json_has_consuls_lists() -> None:
     counter("lictor_x_total", "Xs.", "code", consul="consul.x").labels("1").add(2)
     timing("lictor_a_seconds", "As.", consul="consul.a").labels().observe(0.25)
-    found = json.loads(json.dumps(as_json([Sample("lictor.raft.term", 7)])))
+    found = json.loads(json.dumps(as_json([Sample("lictor.raft.term", 7)], Intervals().last())))
     assert found["Gauges"] == [{"Name": "lictor.raft.term", "Value": 7, "Labels": {}}]
     assert [(row["Name"], row["Count"], row["Labels"]) for row in found["Counters"]] == [
         ("lictor_x_total", 2, {"code": "1"}), ("consul.x", 2, {}),
@@ -61,3 +63,74 @@ def test_json_has_consuls_lists() -> None:
     assert [(row["Name"], row["Mean"], row["Sum"]) for row in found["Samples"]] == [
         ("lictor_a_seconds", 0.25, 0.25), ("consul.a", 250, 250),
     ]  # fmt: skip
+
+
+def row(intervals: Intervals, kind: str, name: str) -> dict[str, float]:
+    """Return the numbers of a row in JSON."""
+    [found] = (item for item in as_json([], intervals.last())[kind] if item["Name"] == name)
+    return {key: value for key, value in found.items() if key not in ("Name", "Labels")}
+
+
+ZEROS = dict.fromkeys(("Count", "Rate", "Sum", "Min", "Max", "Mean", "Stddev"), 0)
+
+
+def test_in_json_consuls_counters_cover_the_last_complete_interval() -> None:
+    events = counter("lictor_x_total", "Xs.", "code", consul="consul.x")
+    intervals = Intervals()
+    events.labels("1").add(100)
+    intervals.end_interval()
+    events.labels("1").add(20)
+    events.labels("2").add(10)
+    intervals.end_interval()
+    events.labels("1").add(5)
+    for _ in range(2):
+        found = row(intervals, "Counters", "consul.x")
+        assert found == {"Count": 30, "Rate": 3, "Sum": 30, "Min": 1, "Max": 1, "Mean": 1, "Stddev": 0}
+    intervals.end_interval()
+    assert row(intervals, "Counters", "consul.x")["Count"] == 5
+    intervals.end_interval()
+    assert row(intervals, "Counters", "consul.x") == ZEROS
+    assert [item["Count"] for item in as_json([], intervals.last())["Counters"]] == [125, 10, 0]
+    assert "consul_x 135" in prometheus({}, []).splitlines()
+
+
+def test_in_json_consuls_samples_cover_every_event_of_the_last_complete_interval() -> None:
+    writes = timing("lictor_a_seconds", "As.", "command", consul="consul.a")
+    intervals = Intervals()
+    writes.labels("set").observe(9.0)
+    intervals.end_interval()
+    milliseconds = [500, 1, *[4] * metrics.RECENT_MAX]
+    for value in milliseconds:
+        writes.labels("delete" if value == 1 else "set").observe(value / 1000)
+    intervals.end_interval()
+    writes.labels("set").observe(7.0)
+    total = sum(milliseconds)
+    spread = {"Min": 1, "Max": 500, "Mean": statistics.mean(milliseconds), "Stddev": statistics.stdev(milliseconds)}
+    expected = {"Count": len(milliseconds), "Sum": total, "Rate": total / 10, **spread}
+    assert row(intervals, "Samples", "consul.a") == pytest.approx(expected)
+    intervals.end_interval()
+    intervals.end_interval()
+    assert row(intervals, "Samples", "consul.a") == ZEROS
+    assert f"consul_a_count {len(milliseconds) + 2}" in prometheus({}, []).splitlines()
+
+
+def test_the_timestamp_is_the_start_of_the_interval(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.observability.consul_metrics.time.time", lambda: now)
+    now = 0.0
+    intervals = Intervals()
+    for _ in range(2):
+        now += 10
+        intervals.end_interval()
+    assert as_json([], intervals.last())["Timestamp"] == "1970-01-01 00:00:10 +0000 UTC"
+
+
+def test_a_timing_may_count_events_that_it_does_not_time() -> None:
+    timing("lictor_a_seconds", "As.", consul="consul.a", count_events=lambda: 200).labels().observe(0.25)
+    page = prometheus({}, []).splitlines()
+    assert {"consul_a_count 200", "lictor_a_seconds_count 1", 'consul_a{quantile="0.5"} 250'} <= set(page)
+    found = row(Intervals(), "Samples", "consul.a")
+    assert (found["Count"], found["Mean"]) == (200, 250)
+
+
+def test_a_hyphen_does_not_reach_prometheus() -> None:
+    assert "\nconsul_root_ca 1\n" in prometheus({"consul.root-ca": "CA."}, [Sample("consul.root-ca", 1)])
