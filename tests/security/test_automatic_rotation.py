@@ -24,7 +24,7 @@ async def leader(tmp_path, monkeypatch):
     monkeypatch.setattr("node.server.keys.automatic_rotation.INTERVAL_S", 0.02)
     async with cluster(tmp_path, servers=1) as made:
         leader = await made.leader()
-        await leader.certificates.share_key()
+        await leader.certificates.stored_ca()
         await eventually(lambda: leader.level.current == LEVEL)
         yield leader
 

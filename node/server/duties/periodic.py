@@ -78,7 +78,7 @@ async def track_rollouts(
     for _ in rounds():
         await asyncio.sleep(REPORT_INTERVAL_S)
         try:
-            await certificates.share_key()
+            await certificates.stored_ca()
             renewal.announce(certificates.trust())
             if duties.leading:
                 servers = [member.id for member in replica.members()]

@@ -9,9 +9,9 @@ from node.backend.protocol.operator_rpcs import HttpsCertificate, SignAgentHttps
 from node.backend.rpc.server import ServerConnection
 from node.config.reader import is_reserved
 from node.config.settings import ClusterConfig
-from node.errors import BadRequest, PkiError, Refused
+from node.errors import BadRequest, PkiError
 from node.security.tls.https_names import LOOPBACK_NAMES, addresses_of_others, client_names, server_names
-from node.server.hosts.node_certificates import NO_KEY, NodeCertificates
+from node.server.hosts.node_certificates import NodeCertificates
 from node.server.membership.known_nodes import KnownNodes
 from raftstate.clock import utc_now
 from raftstate.raft.membership import Member
@@ -58,9 +58,7 @@ class HttpsCertificates:
         return await self._sign(request.csr_pem, names)
 
     async def _sign(self, csr_pem: str, names: Sequence[str]) -> HttpsCertificate:
-        await self._certificates.share_key()  # a server that has just started may not have shared it yet
-        if (ca := self._certificates.ca()) is None:
-            raise Refused(NO_KEY, http_status=409)
+        ca = await self._certificates.required_ca()
         all_names = (*names, *LOOPBACK_NAMES)
         try:
             certificate = ca.issue_https(csr_pem, all_names, utc_now())

@@ -65,7 +65,7 @@ def _add_cluster_keys(core: ServerCore, keys: ClusterKeys, hosts: Hosts) -> None
 async def _set_recovery_key(keys: ClusterKeys, hosts: Hosts, request: key_rpcs.SetRecoveryKey) -> None:
     """The next backup must contain the node CA, which a server that has just started may not have stored yet."""
     with suppress(PkiError):  # the servers log an unusable CA key, and the other keys still need a backup
-        await hosts.certificates.share_key()
+        await hosts.certificates.stored_ca()
     await keys.set_recovery_key(request)
 
 

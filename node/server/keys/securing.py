@@ -102,7 +102,7 @@ class Securing:
         if state.active in state.replaces:
             await self._keys.rotate(RotateKey())
         elif not await self._keys.reseal():
-            await self._certificates.share_key()  # a new cluster may not have stored its node CA yet
+            await self._certificates.stored_ca()  # a new cluster may not have stored its node CA yet
             cas = self._node_cas()
             await self._keys.write(state, secure_step=NODE_CA, replaces=cas, exposed_index=self._store.index)
 

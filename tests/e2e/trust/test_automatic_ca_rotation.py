@@ -40,7 +40,7 @@ def server_of(cluster):
 
 async def until_rotatable(cluster):
     server = server_of(cluster)
-    await server.certificates.share_key()
+    await server.certificates.stored_ca()
     await eventually(lambda: server.level.current == LEVEL)
 
 

@@ -90,7 +90,7 @@ async def test_without_the_key_of_the_node_ca_the_refusal_says_where_to_copy_it(
 async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
     servers = certificates(tmp_path)
-    await servers.share_key()
+    await servers.stored_ca()
     assert await servers.status(GetRotationStatus()) == {"Step": "", "WaitsFor": [], "OldTrustedUntil": ""}
     await servers.rotate(RotateNodeCa())
     servers.ca()
@@ -112,7 +112,7 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
 async def test_a_rotation_waits_a_week_for_another_datacenter(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
     servers = certificates(tmp_path)
-    await servers.share_key()
+    await servers.stored_ca()
     servers.ca()
     await servers.rotate(RotateNodeCa())
     nodes, started_at = LaggingNodes(quiet_s=5.0), datetime.datetime.now(datetime.UTC)
