@@ -151,7 +151,7 @@ def test_every_protected_endpoint_is_covered() -> None:
 def test_unauthenticated_endpoints_are_listed() -> None:
     """Whatever is added here is for everyone who reaches the port."""
     assert {name for name, kind in KINDS.items() if kind == OPEN.kind} == {
-        "GET /v1/status/leader", "GET /v1/status/peers",
+        "GET /v1/status/leader", "GET /v1/status/peers", "GET /v1/status/ready",
         "GET /v1/agent/connect/ca/roots", "GET /v1/connect/ca/roots",
         "GET /v1/catalog/datacenters", "GET /v1/coordinate/datacenters", "GET /v1/openapi.json",
         "GET /v1/kv", "PUT /v1/kv", "DELETE /v1/kv",  # redirects

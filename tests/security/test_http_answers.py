@@ -146,7 +146,7 @@ READS = [
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/operator/new-defaults", "/v1/operator/callers",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
-    "/v1/mesh/tokens", "/v1/connect/ca/external",
+    "/v1/status/ready", "/v1/mesh/tokens", "/v1/connect/ca/external",
     "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
     "/v1/mesh/breakdown/web",
     "/v1/internal/ui/service-kinds", "/v1/peerings", "/v1/peering/eu", "/v1/exported-services",

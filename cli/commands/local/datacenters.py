@@ -50,7 +50,7 @@ def start(federation: Datacenters, targets: Sequence[Target], *, wait: bool = Tr
         for supervisor, names in started.items():
             if names and wait:
                 echo(f"Starting {', '.join(names)} in {supervisor.config.datacenter} …")
-                supervisor.wait_ready(names, lambda text: echo(f"  {text}"), leader=can_form_cluster)
+                supervisor.wait_ready(names, lambda text: echo(f"  {text}"))
         if wait and can_form_cluster:
             federation.wait_for_links()
     finally:

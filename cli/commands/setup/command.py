@@ -27,7 +27,7 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line, print_json
 from node.api.client.issued_tokens import create_host_token
-from node.api.client.liveness import is_alive
+from node.api.client.liveness import is_alive, pending_step
 from node.backend.rpc.join import server_addresses, verify_token
 from node.config.auto_join.lookup import look_up
 from node.config.auto_join.sources import describe, is_source, parse_source
@@ -502,7 +502,9 @@ def _start_agent(
             reject_if_locked_out()
             _reject_missing_data(directory, node)
             return "the cluster does not list it as alive"
-        is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
+        if (step := pending_step(api)) is not None:
+            return step
+        is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()  # up to 0.12.0
         return "" if is_member else "it is not a voter yet"
 
     try:

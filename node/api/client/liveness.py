@@ -1,10 +1,15 @@
-"""Asks the cluster whether a node is alive, and whether it can spare a server."""
+"""Asks the cluster whether a node is alive or ready, and whether it can spare a server."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 from node.api.client.client import ApiClient
 from raftstate.model.rows.catalog import AWAITED_OUTPUT, PASSING, SERF_HEALTH
 from raftstate.model.values.durations import parse_duration_s
+
+if TYPE_CHECKING:
+    from node.api.client.results import Check
 
 RECENT_CONTACT_S = 1.0
 """A server counts as healthy for some seconds after it has lost power, so it must also have just responded."""
@@ -12,8 +17,18 @@ RECENT_CONTACT_S = 1.0
 
 def is_alive(api: ApiClient, node: str) -> bool:
     """Whether a node passes its liveness check. Raises UserFacingError."""
-    checks = [check for check in api.health.node_checks(node).fetch() if check["CheckID"] == SERF_HEALTH]
-    return any(check["Status"] == PASSING and check.get("Output") != AWAITED_OUTPUT for check in checks)
+    return any(map(is_passing_liveness, api.health.node_checks(node).fetch()))
+
+
+def is_passing_liveness(check: Check) -> bool:
+    """Whether a check shows that its node is alive."""
+    return check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING and check.get("Output") != AWAITED_OUTPUT
+
+
+def pending_step(api: ApiClient) -> str | None:
+    """Return why the agent is not ready, or "". None if it runs a release up to 0.12.0. Raises UserFacingError."""
+    response = api.agent.pending_step().send(accepted=(403, 404, 429))
+    return response.json() if response.status in (200, 429) else None
 
 
 def restart_obstacle(api: ApiClient, server: str) -> str:

@@ -58,5 +58,7 @@ def host_services(
 ) -> HostServices:
     """Return the services of a client's host without ACLs."""
     options = agent_options(config, node, join_port=0, peering_port=0, configured_scripts=frozenset())
-    controls = Controls(Mock(), AsyncMock(), Mock(), Mock(), ConfiguredLimits(config, node.name, is_server=False))
+    controls = Controls(
+        Mock(), AsyncMock(), Mock(), Mock(), ConfiguredLimits(config, node.name, is_server=False), AsyncMock()
+    )
     return HostServices(config, node, options, Role(backend, None, membership, servers_deny=False), controls)
