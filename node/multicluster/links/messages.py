@@ -40,3 +40,5 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True):
     reply: QueryReply
     outage: str = ""
     """If this is the last known result of a datacenter that cannot be reached: the reason."""
+    token_version: bytes = b""
+    """If a server relays its watch: the version of the token that it knows. Empty from 0.12.0 and older."""

@@ -65,7 +65,7 @@ class Relay:
                 while True:
                     await watch.changed(version)
                     version = watch.version
-                    yield encode(watch.latest())
+                    yield encode(replace(watch.latest(), token_version=backend.watches.token_version(watch)))
         async with (
             self._route.bulk_connection(request.datacenter) as connection,
             aclosing(transfer.download(connection, wire.REMOTE_STREAM, _from_agent(request, call))) as chunks,

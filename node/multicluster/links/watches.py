@@ -1,7 +1,9 @@
 """Watches on another datacenter: one stream per query and token, shared by all readers.
 
 While the datacenter is unreachable, a watch keeps its last result and reports its age. The result was filtered
-by the token's permissions, so it is discarded when this datacenter learns that they have changed.
+by the token's permissions, so it is discarded when this datacenter learns that they have changed. A client
+agent may learn that before its server does. So each result of a server's watch names the token's version, and a
+client agent that knows another version reads across the link instead.
 
 A cluster's indexes can be compared only within one *incarnation* of it, that is, while its log only grows. A rebuild,
 a recovery or a rollback of its disks starts another one, and not all of these change an ID. A result that seems older
@@ -17,7 +19,7 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from node.backend.acl.tokens import RETRY_S, WATCH_WAIT_S, lookup_key, using_token
+from node.backend.acl.tokens import WATCH_WAIT_S
 from node.backend.interface import Backend, QueryResult
 from node.backend.protocol import wire
 from node.backend.protocol.wire import QueryReply, QueryRequest, decode, encode
@@ -25,6 +27,7 @@ from node.backend.state_reads.replies import as_result
 from node.backend.state_reads.views import canonical
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.multicluster.links.messages import WATCH, RemoteRequest, RemoteResult
+from node.multicluster.links.token_changes import TokenChanges
 from node.tasks import Tasks
 from raftstate.backoff import Backoff
 from raftstate.model.values.clusters import describe_cluster, peer_of
@@ -39,7 +42,6 @@ BACKOFF = Backoff(0.02, 1.0)
 LEADER_TIMEOUT_S = 15.0
 PAUSE_S = 0.02
 """The shortest time between two results of a watch. Changes in between are sent together."""
-Listener = Callable[[], None]
 
 
 class RemoteConnection(Protocol):
@@ -78,6 +80,8 @@ class Watch:
         self._index = 0
         self._applied_index = 0
         """This and ``_index`` are the indexes with which the result was received."""
+        self.token_version = b""
+        """The `RemoteResult.token_version` with which the result was received."""
         self.outage = ""
         """Why the result may be out of date; empty while the stream works."""
         self.is_link_down = False
@@ -126,6 +130,7 @@ class Watch:
             self._decoded = None
             self._index = new.index
             self._applied_index = new.applied_index
+            self.token_version = item.token_version
         self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
         self.outage = item.outage
         self.is_link_down = bool(item.outage)
@@ -146,6 +151,7 @@ class Watch:
         """Drop the result. Readers wait for the next one."""
         self.reply = None
         self._decoded = None
+        self.token_version = b""
         self.outage = ""
         self.was_used = True
 
@@ -236,20 +242,27 @@ class Watches:
         self._tasks.spawn(self._run(watch))
         return watch
 
+    def token_version(self, watch: Watch) -> bytes:
+        """Return the version of a watch's token that this node knows. The watch has no result for an older one."""
+        return self._token_changes.version(watch.request.token or "")
+
     async def _run(self, watch: Watch) -> None:
         """Follow the query until it is idle or fails."""
         loop = asyncio.get_running_loop()
         following = loop.create_task(self._follow(watch))
 
-        def restart() -> None:
+        def restart_if_outdated(previous: bytes, version: bytes) -> None:
             nonlocal following
+            if not _differ(previous or watch.token_version, version):
+                return
             following.cancel()
             watch.discard()
             following = loop.create_task(self._follow(watch))
 
         try:
             is_peer = bool(peer_of(self._datacenter))  # a peer's results do not depend on a token
-            with nullcontext() if is_peer else self._token_changes.listen(watch.request.token or "", restart):
+            token = watch.request.token or ""
+            with nullcontext() if is_peer else self._token_changes.listen(token, restart_if_outdated):
                 while (watch.was_used or watch.readers) and not following.done():
                     watch.was_used = False
                     await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
@@ -304,15 +317,26 @@ class Watches:
         return encode(RemoteRequest(self._datacenter, method, encode(query), host_token_id=token_id))
 
     async def _store(self, watch: Watch, item: RemoteResult, connection: RemoteConnection) -> None:
-        """Store an item of the stream, or the leader's result if the item seems older. Raises NodeError."""
-        if not (item.reply.known_leader and watch.is_ahead_of(item.reply)):
-            watch.store(item)
-            return
-        request = self._wrap(wire.QUERY, replace(watch.request, mode="default"))
+        """Store an item of the stream, or a new result if the item may be outdated. Raises NodeError."""
+        if _differ(item.token_version, self.token_version(watch)):
+            item = await self._fetch(watch.request, connection)
+        needs_leader = item.reply.known_leader and watch.is_ahead_of(item.reply)
+        if needs_leader:
+            item = await self._fetch(replace(watch.request, mode="default"), connection)
+        watch.store(item, is_confirmed=needs_leader)
+
+    async def _fetch(self, query: QueryRequest, connection: RemoteConnection) -> RemoteResult:
+        """Return a result from the other cluster itself, and never from a server's watch. Raises NodeError."""
+        request = self._wrap(wire.QUERY, query)
         item = decode(await connection.call(wire.REMOTE, request, LEADER_TIMEOUT_S), RemoteResult)
         if item.outage:
             raise NoPath(item.outage)
-        watch.store(item, is_confirmed=True)
+        return item
+
+
+def _differ(version: bytes, other: bytes) -> bool:
+    """Whether two versions of a token are both known, and not the same."""
+    return bool(version and other) and version != other
 
 
 def _key(request: QueryRequest) -> tuple[str, str]:
@@ -340,51 +364,3 @@ async def next_change(
         change.result()
     finally:
         change.cancel()
-
-
-class TokenChanges:
-    """Detects changes of tokens' permissions in another datacenter, with one local blocking query per token."""
-
-    def __init__(self, datacenter: str, home: Backend, tasks: Tasks) -> None:
-        """``datacenter``: where the permissions apply. ``home``: this node's own backend."""
-        self._datacenter = datacenter
-        self._home = home
-        self._tasks = tasks
-        self._followed: dict[str, tuple[set[Listener], asyncio.Task[Any]]] = {}
-
-    @contextmanager
-    def listen(self, token: str, listener: Listener) -> Iterator[None]:
-        """Call ``listener`` whenever the token is deleted or its permissions may have changed."""
-        if token not in self._followed:
-            added: set[Listener] = set()
-            self._followed[token] = added, self._tasks.spawn(self._follow(token, added))
-        listeners, task = self._followed[token]
-        listeners.add(listener)
-        try:
-            yield
-        finally:
-            listeners.remove(listener)
-            if not listeners:
-                del self._followed[token]
-                task.cancel()
-
-    async def _follow(self, token: str, listeners: set[Listener]) -> None:
-        params = {"secret_hash": lookup_key(token), "datacenter": self._datacenter}
-        index = 0
-        is_first = True
-        grants: object = object()  # unknown: if the first read fails, the next result counts as a change
-        while True:
-            try:
-                with using_token(""):  # the lookup must keep working after the token is deleted
-                    result = await self._home.query(
-                        "acl.resolve", params, mode="stale", min_index=index, wait_s=WATCH_WAIT_S if index else 0.0
-                    )
-            except NodeError:
-                await asyncio.sleep(RETRY_S)
-            else:
-                if not is_first and result.raw != grants:
-                    for listener in listeners:
-                        listener()
-                index = max(result.index, 1)
-                grants = result.raw
-            is_first = False

@@ -50,6 +50,36 @@ async def test_a_new_token_stays_valid_while_stale_reads_are_behind():
     assert [(await tokens.resolve("secret")).accessor_id for _ in range(3)] == ["accessor"] * 3
 
 
+class WatchingBackend(LaggingBackend):
+    """Like another datacenter's backend, it returns the stale result if the leader cannot be reached."""
+
+    async def query(self, name, params, mode="default"):
+        return await super().query(name, params, mode if self.has_leader else "stale")
+
+
+@pytest.mark.parametrize("backend_type", [LaggingBackend, WatchingBackend])
+async def test_a_result_that_is_older_than_a_token_does_not_revoke_it_in_an_outage(backend_type):
+    backend = backend_type()
+    tokens = TokenResolver(backend)
+    principal = await tokens.resolve("secret")
+    assert tokens.resolve_nowait(hash_secret("secret")) is None
+    backend.has_leader = False
+    assert await tokens.resolve("secret") is principal
+
+
+async def test_the_leader_revokes_a_token_whatever_its_index():
+    backend = LaggingBackend()
+    tokens = TokenResolver(backend)
+    await tokens.resolve("secret")
+
+    async def of_a_rebuilt_cluster(name, params, mode="default"):
+        return QueryResult(1, True, 0, None, mode, 1)
+
+    backend.query = of_a_rebuilt_cluster
+    with pytest.raises(Refused, match="ACL not found"):
+        await tokens.resolve("secret")
+
+
 async def test_a_deletion_takes_effect_without_a_leader():
     backend = LaggingBackend()
     tokens = TokenResolver(backend)
