@@ -14,7 +14,6 @@ from cli.commands.agent.consul import config_messages
 from cli.commands.agent.watches import parse_watches
 from cli.errors import UserFacingError
 from cli.terminal.input.files import parse_object
-from cli.terminal.output import echo
 from node.config.consul.agent import ConsulAgent
 from node.config.consul.merge import merge
 from node.config.consul.this_host import this_host
@@ -32,8 +31,10 @@ from node.security.tls.https import check_https_files
 from raftstate.model.values.input_warnings import lenient, warn
 
 
-def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[str, Any]], object]) -> list[str]:
-    """Return the problems of these files, and print the notes and warnings. No problem hides another."""
+def agent_config_problems(
+    texts: Mapping[str, str], check_entry: Callable[[dict[str, Any]], object], report: Callable[[str], None]
+) -> list[str]:
+    """Return the problems of these files, and ``report`` the notes and warnings. No problem hides another."""
     problems: list[str] = []
     parts: list[dict[str, Any]] = []
     with lenient():  # as the agent reads its files
@@ -48,7 +49,7 @@ def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[
             agent = error.agent
             problems += error.problems
     for line in config_messages(agent.notes, (*agent.warnings, *_host_warnings(agent))):
-        echo(line)
+        report(line)
     reported = {problem.partition(":")[0] for problem in problems}
     checks: list[tuple[str, Callable[[], object]]] = [
         ("", partial(_check_cluster_file, agent)),
@@ -70,7 +71,7 @@ def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[
 
         datacenter = agent.tables["cluster"].get("datacenter", "dc1")
         for line in config_messages({}, asyncio.run(rejected_entries(datacenter, entries))):
-            echo(line)
+            report(line)
     return problems
 
 

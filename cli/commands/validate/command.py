@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -195,6 +195,32 @@ def validate(args: Args) -> int:
     """
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor validate: -config-format must be hcl or json")
+    problems = _quiet_problems(args) if args.boolean("quiet") else _problems(args, echo)
+    if print_if_json(args, {"Valid": not problems, "Problems": problems}):
+        return EXIT_FAILED if problems else 0
+    for problem in problems:
+        note(problem)
+    if not problems and not args.boolean("quiet"):
+        echo("Configuration is valid!")
+    return EXIT_FAILED if problems else 0
+
+
+def _quiet_problems(args: Args) -> list[str]:
+    """Like `_problems`, but print the notes and warnings only if there is a problem."""
+    notes: list[str] = []
+    warnings: list[str] = []
+    with WarningsTo(warnings.append):
+        problems = _problems(args, notes.append)
+    if problems:
+        for line in notes:
+            echo(line)
+        for text in warnings:
+            warn(text)
+    return problems
+
+
+def _problems(args: Args, report: Callable[[str], None]) -> list[str]:
+    """Return the problems of all files. ``report`` gets each line about an agent's configuration."""
     problems: list[str] = []
     texts: dict[str, str] = {}
     for path in expand_paths(args.positional, () if args.given("config-format") else SUFFIXES):
@@ -213,17 +239,11 @@ def validate(args: Args) -> int:
     if args.given("config-format") or any(_is_agent_config(path, text) for path, text in texts.items()):
         from cli.commands.validate.agent import agent_config_problems
 
-        problems += agent_config_problems(texts, _validate_entry)
+        problems += agent_config_problems(texts, _validate_entry, report)
     else:
         rows: list[Row] = []
         problems += [
             f"{path}: {problem}" for path, text in texts.items() for problem in file_problems(path, text, rows)
         ]
         warn_of_routing_differences(rows)
-    if print_if_json(args, {"Valid": not problems, "Problems": problems}):
-        return EXIT_FAILED if problems else 0
-    for problem in problems:
-        note(problem)
-    if not problems and not args.boolean("quiet"):
-        echo("Configuration is valid!")
-    return EXIT_FAILED if problems else 0
+    return problems

@@ -156,3 +156,28 @@ def test_without_a_temporary_directory_it_uses_shared_memory_or_names_the_variab
     monkeypatch.setattr("node.host.temporary.MEMORY", str(tmp_path / "missing"))
     assert main(["validate", str(file)]) == 1
     assert "set TMPDIR to a writable directory" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"agent.hcl": AGENT},
+        {"agent.hcl": AGENT + "read_replica = true", "empty.hcl": ""},
+        {"web.hcl": 'service { name = "web" port = 80 }', "empty.hcl": ""},
+    ],
+)
+def test_quiet_prints_nothing_for_valid_files(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], files: dict[str, str]
+) -> None:
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    assert main(["validate", str(tmp_path)]) == 0
+    assert len("".join(capsys.readouterr()).splitlines()) > 1, "it has a note or a warning"
+    assert main(["validate", "-quiet", str(tmp_path)]) == 0
+    assert capsys.readouterr() == ("", "")
+
+    (tmp_path / "broken.hcl").write_text("ports {")
+    assert main(["validate", str(tmp_path)]) == 1
+    printed = capsys.readouterr()
+    assert main(["validate", "-quiet", str(tmp_path)]) == 1
+    assert capsys.readouterr() == printed
