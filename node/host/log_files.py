@@ -45,6 +45,8 @@ class LogFile(msgspec.Struct, frozen=True):
     """How many older files are kept; 0 keeps all of them, and -1 keeps none."""
     syslog_facility: str = ""
     """The syslog facility, such as ``LOCAL0``; empty disables syslog."""
+    syslog_name: str = "lictor"
+    """The program's name, by which syslog daemons file and filter its lines."""
 
 
 class RotatedFile(LineFile):
@@ -176,16 +178,17 @@ class SyslogSocket:
 
 
 class SyslogHandler(LineHandler):
-    """Sends the log to syslog, with facility and severity before each line."""
+    """Sends the log to syslog, with facility, severity and the tag ``NAME[PID]:`` before each line."""
 
-    def __init__(self, facility: int, path: str = SYSLOG_PATH) -> None:
+    def __init__(self, facility: int, name: str, path: str) -> None:
         super().__init__(LineWriter(SyslogSocket(path)))
         self._facility = facility
+        self._tag = f"{name}[{os.getpid()}]:".encode()
 
     def line_of(self, record: logging.LogRecord) -> bytes:
         """See :meth:`LineHandler.line_of`."""
         severity = next((value for level, value in _SEVERITIES if record.levelno >= level), SysLogHandler.LOG_DEBUG)
-        return b"<%d>%b" % (self._facility << 3 | severity, super().line_of(record))
+        return b"<%d>%b %b" % (self._facility << 3 | severity, self._tag, super().line_of(record))
 
 
 _SEVERITIES = (
@@ -210,6 +213,6 @@ def add_log_files(settings: LogFile) -> None:
             raise NodeError(
                 f"syslog_facility: {settings.syslog_facility!r} is unknown: use a facility such as LOCAL0"
             )
-        root.addHandler(SyslogHandler(facility))
+        root.addHandler(SyslogHandler(facility, settings.syslog_name, SYSLOG_PATH))
     for handler in root.handlers:
         handler.setFormatter(JsonFormatter() if settings.json else KeyValueFormatter())

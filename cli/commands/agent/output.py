@@ -41,3 +41,8 @@ def json_log(*, enabled: bool) -> Iterator[None]:
             RECORDER.end(str(error))
             cause = PermanentError(str(error)) if isinstance(error, ClonedHost) else error
             sys.exit(EXIT_FAILED if isinstance(cause, NodeError) or called_as_consul() else exit_code_of(cause))
+
+
+def syslog_name(*, from_consul_files: bool = False) -> str:
+    """Return the agent's name in syslog. One that has taken Consul's place must match the filters for Consul."""
+    return "consul" if from_consul_files or called_as_consul() else "lictor"

@@ -160,10 +160,13 @@ def info(args: Args) -> None:
     config = agent_self["Config"]
     for key in () if called_as_consul() else ("NodeName", "NodeID", "Datacenter", "Server", "Version"):
         echo(f"{key} = {as_text(config.get(key, '-'))}")
+    # Scripts for Consul expect one line with "leader =", which has true or false.
+    omitted = {("raft", "leader")} if called_as_consul() else set()
     for section, values in sorted(agent_self["Stats"].items()):
         echo(f"{section}:")
         for key, value in sorted(values.items()):
-            echo(f"\t{key} = {as_text(value)}")
+            if (section, key) not in omitted:
+                echo(f"\t{key} = {as_text(value)}")
 
 
 @commands.add("reload", *API_FLAGS, example="-token-file operator.token")

@@ -55,7 +55,6 @@ if TYPE_CHECKING:
 REFRESH_S = 3600
 RETRY_S = 600
 EXPIRE_S = 86400
-NEGATIVE_TTL_S = 0
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""
@@ -142,8 +141,13 @@ class Zone:
             exists = parsed is not None and await self._lookup(question, parsed)
         if not reply.answer_count and not reply.truncated:
             reply.rcode = RCODE.NOERROR if exists else RCODE.NXDOMAIN
-            reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
+            self._add_negative_soa(reply, domain)
         return reply.pack()
+
+    def _add_negative_soa(self, reply: Reply, domain: str) -> None:
+        """Tell resolvers how long to cache a reply without answers. They use the lower of both values (RFC 2308)."""
+        ttl_s = self._settings.soa_min_ttl
+        reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain, ttl_s), ttl_s)
 
     async def _recurse(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
         """Reply for a name outside our domains, using a recursor if one is configured."""
@@ -161,7 +165,8 @@ class Zone:
         domain = question.domain
         reply = question.reply
         if kind in (QTYPE.SOA, QTYPE.ANY):
-            reply.answer(QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
+            ttl_s = self._settings.soa_min_ttl
+            reply.answer(QTYPE.SOA, _soa(domain, ttl_s), ttl_s)
         if kind in (QTYPE.NS, QTYPE.ANY):
             await self._name_servers(reply, domain)
         return True
@@ -360,7 +365,7 @@ class Zone:
         reply.authoritative = True
         if not owner:
             reply.rcode = RCODE.NXDOMAIN
-            reply.authority(wire_name(self.domain), QTYPE.SOA, _soa(self.domain), NEGATIVE_TTL_S)
+            self._add_negative_soa(reply, self.domain)
         elif request.q.qtype in (QTYPE.PTR, QTYPE.ANY):
             reply.answer(QTYPE.PTR, wire_name(f"{owner}.{self._datacenter}.{self.domain}"), 0)
         return reply.pack()
@@ -393,9 +398,9 @@ def _is_subdomain(labels: list[str]) -> bool:
     return len(labels) == 1 or (len(labels) == 2 and labels[0] in LOOKUPS and labels[1] not in LOOKUPS)
 
 
-def _soa(domain: str) -> bytes:
+def _soa(domain: str, minimum_ttl_s: int) -> bytes:
     # The serial number has no meaning here: there are no zone transfers.
-    times = struct.pack("!5I", 1, REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S)
+    times = struct.pack("!5I", 1, REFRESH_S, RETRY_S, EXPIRE_S, minimum_ttl_s)
     return wire_name(f"ns.{domain}") + wire_name(f"hostmaster.{domain}") + times
 
 

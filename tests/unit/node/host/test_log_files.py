@@ -104,7 +104,8 @@ def test_a_directory_that_cannot_be_created_is_reported_at_startup(tmp_path: Pat
 
 def test_syslog_may_start_late_or_restart(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = str(tmp_path / "log")
-    handler = SyslogHandler(16, path)
+    handler = SyslogHandler(16, "consul", path)
+    tag = b"consul[%d]:" % os.getpid()
 
     def say(level: int, text: str) -> None:
         handler.emit(logging.LogRecord("lictor", level, __file__, 1, text, None, None))
@@ -120,8 +121,8 @@ def test_syslog_may_start_late_or_restart(tmp_path: Path, capfd: pytest.CaptureF
             say(logging.ERROR, f"kept {kind}")
             connection = daemon.accept()[0] if kind == socket.SOCK_STREAM else daemon
             if kind == socket.SOCK_DGRAM:
-                assert connection.recv(1000).startswith(b"<132>1 line missing here: no syslog daemon")
-            assert connection.recv(1000) == b"<131>kept %d\0" % kind
+                assert connection.recv(1000).startswith(b"<132>%b 1 line missing here: no syslog daemon" % tag)
+            assert connection.recv(1000) == b"<131>%b kept %d\0" % (tag, kind)
             connection.close()
         os.unlink(path)
     handler.writer.close()

@@ -459,3 +459,18 @@ async def test_a_dead_recursor_delays_an_external_address_only_once() -> None:
         lookup.cancel()
         await asyncio.wait([lookup])
     assert {DNSRecord.parse(query).q.qtype for query in queries} == {QTYPE.A, QTYPE.AAAA}
+
+
+@pytest.mark.parametrize(("settings", "ttl_s"), [(DnsSettings(), 0), (DnsSettings(soa_min_ttl=60), 60)])
+async def test_every_soa_record_has_the_negative_ttl(tmp_path: Path, settings: DnsSettings, ttl_s: int) -> None:
+    questions = [
+        ("no.service.consul", "A"),
+        ("n1.node.consul", "AAAA"),
+        ("9.9.9.10.in-addr.arpa", "PTR"),
+        ("consul", "SOA"),
+    ]
+    async with resolving(tmp_path, settings) as (_, dns):
+        for name, kind in questions * 2:  # the second reply may be cached
+            reply = await ask(dns, name, kind)
+            [soa] = reply.rr + reply.auth
+            assert (soa.ttl, soa.rdata.times[-1]) == (ttl_s, ttl_s), name

@@ -101,7 +101,7 @@ def test_agent_wide_settings_are_translated() -> None:
         "retry_join": ["10.0.0.6", "10.0.0.7"],
         "encrypt": KEY,
         "data_dir": "data",
-        "dns_config": {"service_ttl": {"*": "5s", "web": "30s"}, "only_passing": True},
+        "dns_config": {"service_ttl": {"*": "5s", "web": "30s"}, "only_passing": True, "soa": {"min_ttl": 60}},
         "recursors": ["10.0.0.2"],
         "limits": {"http_max_conns_per_client": 300, "kv_max_value_size": 1048576},
         "node_meta": {"rack": "a"},
@@ -113,6 +113,7 @@ def test_agent_wide_settings_are_translated() -> None:
     assert (node.bind_address, node.advertise_address, node.meta) == ("0.0.0.0", "10.0.0.5", {"rack": "a"})
     assert (cluster.dns.service_ttl_s("web"), cluster.dns.service_ttl_s("db")) == (30, 5)
     assert cluster.dns.only_passing
+    assert cluster.dns.soa_min_ttl == 60
     assert cluster.dns.recursors == ("10.0.0.2",)
     assert (cluster.limits.http_connections_per_client_max, cluster.limits.command_bytes_max) == (300, 1114112)
     assert (agent.joining.bootstrap_expect, agent.joining.addresses) == (3, ("10.0.0.6", "10.0.0.7"))
