@@ -6,4 +6,9 @@ from cli.commands.upgrade.rules import Rule
 
 RULES: tuple[Rule, ...] = ()
 
-NOTES: tuple[str, ...] = ()
+NOTES: tuple[str, ...] = (
+    "On the leader, consul_raft_leader_lastContact is a summary with quantiles, instead of a gauge.",
+    "In the JSON metrics, the consul.* counters and samples cover ten seconds, instead of the time since the start.",
+    "Syslog lines start with consul[PID]: or lictor[PID]:.",
+    "dns_config.soa.min_ttl takes effect, so resolvers cache negative responses for that long.",
+)
