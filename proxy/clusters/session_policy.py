@@ -26,7 +26,7 @@ SPREAD_INTERVAL_S = 1.0
 """After ``SPREAD_BURST`` handshakes to spread calls, a host gets one in each such interval."""
 BUSY_HANDSHAKE_S = 0.25
 BUSY_ROUND_TRIPS = 4
-"""A host counts as busy if a handshake takes ``BUSY_HANDSHAKE_S`` longer than this many round trips."""
+"""A handshake is slow if it takes ``BUSY_HANDSHAKE_S`` longer than this many round trips."""
 BACKOFF_S = 15.0
 """The time between optional handshakes with a peer that is busy or silent."""
 GATEWAY_BURST = 3
@@ -44,6 +44,7 @@ class HandshakeBudget:
         self._clock = clock
         self._tokens = TokenBucket(SPREAD_BURST, 1 / SPREAD_INTERVAL_S)
         self._started_at: float | None = None
+        self._was_last_slow = False
 
     def try_start(self) -> bool:
         """Return whether a handshake may start now. If so, :meth:`finish` must follow."""
@@ -54,10 +55,15 @@ class HandshakeBudget:
         return True
 
     def finish(self, *, succeeded: bool, round_trip_s: float) -> None:
-        """Record the end of the handshake. One that failed, or found the host busy, empties the budget."""
+        """Record the end of the handshake. One that failed, or found the host busy, empties the budget.
+
+        A host is busy if two handshakes in a row are slow. A single one may only have lost a packet.
+        """
         assert self._started_at is not None
         now = self._clock()
-        is_busy = now - self._started_at > BUSY_HANDSHAKE_S + BUSY_ROUND_TRIPS * round_trip_s
+        is_slow = now - self._started_at > BUSY_HANDSHAKE_S + BUSY_ROUND_TRIPS * round_trip_s
+        is_busy = is_slow and self._was_last_slow
+        self._was_last_slow = is_slow
         self._started_at = None
         if is_busy or not succeeded:
             self._tokens.empty_until(now + BACKOFF_S)

@@ -46,16 +46,28 @@ def test_the_endpoints_of_a_host_spread_within_one_budget(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("succeeded", "took_s", "round_trip_s", "backs_off"),
-    [(True, 0.01, 0.001, False), (True, 0.5, 0.15, False), (True, 0.5, 0.001, True), (False, 0.01, 0.001, True)],
-    ids=["near", "distant", "busy", "failed"],
+    ("succeeded", "durations_s", "round_trip_s", "backs_off"),
+    [
+        pytest.param(True, [0.01, 0.01], 0.001, False, id="near"),
+        pytest.param(True, [0.5, 0.5], 0.15, False, id="distant"),
+        pytest.param(True, [1.1], 0.04, False, id="lost-syn"),
+        pytest.param(True, [1.1, 0.1, 1.1], 0.04, False, id="lost-syns"),
+        pytest.param(True, [0.5, 0.5], 0.001, True, id="busy"),
+        pytest.param(True, [0.5, 0.5, 0.5], 0.001, True, id="still-busy"),
+        pytest.param(True, [0.5, 0.5, 0.01, 0.5], 0.001, False, id="recovered"),
+        pytest.param(False, [0.01], 0.001, True, id="failed"),
+    ],
 )
-def test_a_busy_host_is_left_alone(succeeded: bool, took_s: float, round_trip_s: float, backs_off: bool) -> None:
+def test_a_busy_host_is_left_alone(
+    succeeded: bool, durations_s: list[float], round_trip_s: float, backs_off: bool
+) -> None:
     clock = Clock()
     host = HandshakeBudget(clock)
-    assert host.try_start()
-    clock.now += took_s
-    host.finish(succeeded=succeeded, round_trip_s=round_trip_s)
+    for took_s in durations_s:
+        clock.now += BACKOFF_S + 0.1
+        assert host.try_start()
+        clock.now += took_s
+        host.finish(succeeded=succeeded, round_trip_s=round_trip_s)
     clock.now += BACKOFF_S - 0.1
     assert host.try_start() != backs_off
     clock.now += 0.2
