@@ -6,6 +6,9 @@ import subprocess
 
 from node.host.errors import HostError
 
+_NOT_ACTIVE = 3
+"""The exit status of ``systemctl is-active``."""
+
 
 def run_systemctl(*words: str) -> subprocess.CompletedProcess[str]:
     """Return its result, also if it fails."""
@@ -26,6 +29,14 @@ def systemctl_output(*words: str) -> str:
         return run_systemctl(*words).stdout.strip()
     except FileNotFoundError:
         return ""
+
+
+def has_exited(unit: str) -> bool:
+    """Whether a unit is down, and systemd is not about to start or restart it."""
+    if systemctl_output("list-jobs", "--no-legend", "--", unit):  # first, because a job that ends leaves it active
+        return False
+    state = run_systemctl("is-active", "--", unit)
+    return state.returncode == _NOT_ACTIVE and state.stdout.strip() not in ("activating", "deactivating")
 
 
 def running_services(*properties: str) -> list[dict[str, str]]:

@@ -68,6 +68,10 @@ class Systemd:
             self._systemctl(unit, "try-restart")
         self._systemctl(unit, "enable", "--now")
 
+    def start_enabled(self, unit: Unit) -> None:
+        """Like `start`, for a unit that is enabled. It spares systemd a reload. Raises UserFacingError."""
+        self._systemctl(unit, "start")
+
     def reload(self, unit: Unit) -> None:
         """Make a proxy use new settings: by a hot restart if possible, or else a restart. Raises UserFacingError."""
         has_failed = run_systemctl("reload", unit.name).returncode != 0

@@ -36,11 +36,13 @@ MIRROR_WAIT_S = 60.0
 _CLOSED_ADVICE = f"if this host has many watches of keys, {CONNECTION_LIMIT_ADVICE}"
 
 
-def wait_for(obstacle: Callable[[], str], timeout_s: float) -> None:
-    """Poll until a function returns no obstacle. Raises MigrationError with the last one."""
+def wait_for(obstacle: Callable[[], str], timeout_s: float, *, fatal: tuple[type[Exception], ...] = ()) -> None:
+    """Poll until a function returns no obstacle. Raises MigrationError with the last one, or a ``fatal`` error."""
     for _ in polls(timeout_s, what="the migration's next step"):
         try:
             text = obstacle()
+        except fatal:
+            raise
         except UserFacingError as error:
             text = str(error)
         if not text:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -24,7 +25,7 @@ from cli.commands.migrate.host_state import (
     read_host_state,
 )
 from cli.commands.migrate.outage import Outage
-from cli.commands.migrate.programs import Programs, Side
+from cli.commands.migrate.programs import AgentExited, Programs, Side, wait_for_agent
 from cli.commands.migrate.replay import adopted_node, forget_registrations, replay_registrations
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note, one_line
@@ -37,7 +38,7 @@ from node.host.directory import HostDirectory
 from node.host.files import read_json_file, remove, write_private
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
-from node.migration.errors import NotJoined
+from node.migration.errors import MigrationError, NotJoined
 from node.migration.units import connection_hold
 from node.waiting import wait_until
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
@@ -120,9 +121,18 @@ class HostMove:
 
     def _side(self) -> Side | None:
         try:
-            return Side.CONSUL if self.agent.runs_consul() else Side.LICTOR
+            return Side.of(self.agent)
         except AgentDown:
             return None
+
+    def _wait_for(self, side: Side, obstacle: Callable[[], str], timeout_s: float | None = None) -> None:
+        wait_for_agent(self.programs, side, obstacle, timeout_s or self.timeout_s)
+
+    def _require_started(self, side: Side) -> None:
+        try:
+            self._wait_for(side, lambda: "" if Side.of(self.agent) is side else f"{side.other}'s agent still runs")
+        except MigrationError as error:
+            raise CliError(f"{side}'s agent has not started: {error}") from None
 
     def _held_ports(self, state: HostState) -> frozenset[int]:
         return state.upstream_ports if self.holds_connections else frozenset()
@@ -210,17 +220,19 @@ class HostMove:
             self._swap(state, side, target)
         if target is Side.LICTOR:
             self._require_servers_default()
-        wait_for(lambda: failing_services(state, read_host_state(self.agent)), self.timeout_s)
+        self._wait_for(target, lambda: failing_services(state, read_host_state(self.agent)))
         if target is Side.LICTOR:
-            wait_for(lambda: self._unpublished(state), self.timeout_s)
+            self._wait_for(target, lambda: self._unpublished(state))
         if target is Side.LICTOR and is_mirrored:
-            wait_for(lambda: self._unknown_to_consul(state), self.timeout_s)
+            self._wait_for(target, lambda: self._unknown_to_consul(state))
         if not state.in_maintenance:
             self.agent.agent.set_maintenance(enable=False)
         try:
-            wait_for(lambda: failing_aliases(state, read_host_state(self.agent)), ALIAS_WAIT_S)
+            self._wait_for(target, lambda: failing_aliases(state, read_host_state(self.agent)), ALIAS_WAIT_S)
             if is_mirrored:
-                self._wait_for_catalogs(state, in_maintenance=state.in_maintenance)
+                self._wait_for_catalogs(state, target, in_maintenance=state.in_maintenance)
+        except AgentExited:
+            raise
         except UserFacingError as error:
             note(f"Warning: check this host before you move the next, because it may not get calls yet: {error}")
         if not is_new_move or side is not target.other:
@@ -246,11 +258,11 @@ class HostMove:
             self._stop(target.other)
         note(f"Starting {target}")
         self.programs.start(target)
-        wait_for(lambda: "" if self._side() is target else f"{target}'s agent has not started", self.timeout_s)
-        wait_for(lambda: self._unregistered(state, target), self.timeout_s)
+        self._require_started(target)
+        self._wait_for(target, lambda: self._unregistered(state, target))
         if target is Side.CONSUL:
             replay_registrations(self.agent, self.programs.consul_dir, self.programs.lictor_dir, state.node)
-        wait_for(lambda: missing_listeners(state, read_host_state(self.agent)), self.timeout_s)
+        self._wait_for(target, lambda: missing_listeners(state, read_host_state(self.agent)))
         if target is Side.LICTOR:
             self._wait_for_configuration(state)
         connection_hold.release(self._held_ports(state))
@@ -259,7 +271,7 @@ class HostMove:
         try:
             if not state.in_maintenance:
                 self.agent.agent.set_maintenance(enable=True, reason=DRAIN_REASON)
-            self._wait_for_catalogs(state, in_maintenance=True)
+            self._wait_for_catalogs(state, target.other, in_maintenance=True)
         except UserFacingError as error:
             # After an interrupted move, Consul may have been about to exit.
             if target is Side.LICTOR and self._side() is Side.CONSUL:
@@ -287,7 +299,9 @@ class HostMove:
             return "; ".join(f"{id} has no configuration" for id in state.listening_proxies if not can_call.get(id))
 
         try:
-            wait_for(obstacle, CONFIGURATION_WAIT_S)
+            self._wait_for(Side.LICTOR, obstacle, CONFIGURATION_WAIT_S)
+        except AgentExited:
+            raise
         except UserFacingError as error:
             note(f"Warning: {error}")  # a proxy may use the HTTP API instead of a configuration stream
 
@@ -313,10 +327,10 @@ class HostMove:
             return ""
         return report.error or f"Consul still lists its own agent on {state.node}"
 
-    def _wait_for_catalogs(self, state: HostState, *, in_maintenance: bool) -> None:
+    def _wait_for_catalogs(self, state: HostState, side: Side, *, in_maintenance: bool) -> None:
         def obstacle() -> str:
             is_published = (MAINTENANCE in self._check_ids(state)) == in_maintenance
             return "" if is_published else "the agent has not published its maintenance mode: check its token"
 
-        wait_for(obstacle, MIRROR_WAIT_S)
+        self._wait_for(side, obstacle, MIRROR_WAIT_S)
         self.cluster.wait_for_mirror(Part.CATALOG, timeout_s=MIRROR_WAIT_S)

@@ -19,7 +19,7 @@ from node.host.directory import DATA_DIR, HostDirectory
 from node.host.files import read_json_file, write_public
 from node.host.host_tokens import MANAGEMENT, read_token
 from node.host.systemctl import systemctl
-from node.host.units import AGENT_UNIT, DEFAULTS_FILE, sidecar_unit_name
+from node.host.units import AGENT_UNIT, DEFAULTS_FILE, Systemd, Unit, sidecar_unit_name
 from node.host.users import as_owner
 from node.migration.errors import MigrationError
 from node.migration.units import stand_ins
@@ -91,7 +91,7 @@ def start_units(record: Record) -> None:
     systemctl("enable", "--no-reload", "--", AGENT_UNIT, *sidecars)
     # The sidecars load their code while the agent starts, and then wait for it.
     systemctl("start", "--no-block", stand_ins.ALONE, "--", AGENT_UNIT, *sidecars)
-    systemctl("start", AGENT_UNIT)
+    Systemd().start_enabled(Unit(AGENT_UNIT))
     stand_ins.activate(*record.units)
 
 

@@ -17,7 +17,7 @@ from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 from tests.support.nodes.cluster_steps import config_of
 from tests.support.nodes.in_process import whole_node
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -116,6 +116,23 @@ async def test_a_process_reports_ready_exits_on_sigterm_and_locks_its_data_direc
             await process.wait()
     assert all(line.startswith("time=") and " level=" in line for line in lines)
     assert "PRIVATE" not in "".join(lines)
+
+
+async def test_a_requested_leave_is_logged_as_a_warning(tmp_path: Path) -> None:
+    config = config_of(tmp_path)
+    port = config.node("server-1").http_port
+    process = await spawn(config, "server-1")
+    try:
+        await eventually(lambda: leader_of(port), equals=config.node("server-1").rpc_endpoint)
+        async with aiohttp.ClientSession() as session, session.put(f"http://127.0.0.1:{port}/v1/agent/leave"):
+            pass
+        _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    (line,) = (line for line in log.decode().splitlines() if "asked this node to leave" in line)
+    assert (" level=warn" in line, process.returncode) == (True, 0)
 
 
 async def test_an_unknown_node_and_a_missing_certificate_are_clear_errors(tmp_path: Path) -> None:
