@@ -277,7 +277,9 @@ def test_the_cluster_is_like_one_from_setup(dc: Datacenter) -> None:
     dc.on_each(SERVERS, lambda machine: machine.wait_for("ls /var/lib/lictor-backup/*"))
     tokens = dc.api("server-1", "acl/tokens")
     managing = [row["Description"] for row in tokens if "global-management" in str(row.get("Policies"))]
-    assert sorted(managing) == [*(f"Host {name}: management" for name in SERVERS), "Master Token"]
+    *of_hosts, first_token = sorted(managing)
+    assert of_hosts == [f"Host {name}: management" for name in SERVERS]
+    assert first_token in ("Master Token", "Initial Management Token")  # a current Consul uses the second name
     server.shell("for n in 1 2 3; do lictor services allow shop -node server-$n; done")
     server.shell("lictor services allow shop -node host-1; lictor intentions create shop api")
     dc.hosts["host-1"].shell("lictor services add shop -upstream api:21500")

@@ -31,6 +31,14 @@ AS_ROOT = (
     *("setpriv", "--bounding-set=-sys_module,-sys_time,-sys_rawio,-syslog,-audit_control,-audit_read,-mac_admin"),
 )
 
+JOURNALS = """
+journalctl --field=_SYSTEMD_UNIT | sort | while read -r unit; do
+    echo "== $unit"
+    journalctl --unit="$unit" --lines=40 --no-pager
+done
+"""
+"""Prints the units separately, because one that logs much would hide the others."""
+
 HARDWARE = """
 cd "$1"
 mount -t tmpfs -o mode=755 none .
@@ -173,8 +181,8 @@ class Machine:
         return self.shell(f'until output=$({script}); do {retry}; done; echo "$output"').stdout
 
     def journal(self) -> str:
-        """Return the end of the system's log."""
-        return self.shell("journalctl --lines=40 --no-pager", check=False).stdout
+        """Return the end of each unit's log."""
+        return self.shell(JOURNALS, check=False).stdout
 
     def read(self, path: str) -> bytes:
         """Return a file's content."""
