@@ -46,6 +46,8 @@ class Membership:
     ) -> None:
         self._running_core, self._conditions, self._clock = running_core, conditions, clock
         self._wake, self._propose = wake, propose
+        self._successors: set[str] = set()
+        """During `hand_over`: the voters that could take over, and whose connections have not broken since."""
 
     async def wait_leader(self, timeout_s: float) -> str:
         """Wait until a leader is known and, if it is this server, ready to serve. Raises NoQuorum."""
@@ -163,11 +165,35 @@ class Membership:
             raise NotLeader(core.leader)
 
     async def hand_over(self, timeout_s: float) -> None:
-        """Like `transfer_leadership`, before a stop. It waits for no reconnection, since all may be stopping."""
+        """Like `transfer_leadership`, before a stop. All servers may be stopping, so it waits for no reconnection,
+        and ends once the last other voter is gone.
+        """
         core = self._running_core()
-        if set(core.members.voters) <= {core.id, *core.disconnected()}:
-            raise TransferFailed("no other voter is connected")
-        await self.transfer_leadership(timeout_s=timeout_s)
+        core.require_leader()
+
+        def is_alone() -> bool:
+            if core.is_leader:
+                self._successors = core.successors()
+            return not self._successors
+
+        if not is_alone():
+            transfer = asyncio.ensure_future(self.transfer_leadership(timeout_s=timeout_s))
+            alone = asyncio.ensure_future(self._conditions.until(is_alone, 2 * timeout_s))
+            try:
+                await asyncio.wait((transfer, alone), return_when=asyncio.FIRST_COMPLETED)
+                if transfer.done():
+                    return transfer.result()
+            finally:
+                transfer.cancel()
+                alone.cancel()
+                await asyncio.gather(transfer, alone, return_exceptions=True)
+        raise TransferFailed("no other voter is connected")
+
+    def peer_lost(self, peer: str) -> None:
+        """Record that the connection to a peer broke. A server that has stepped down no longer tracks that."""
+        if peer in self._successors:
+            self._successors.remove(peer)
+            self._conditions.check()
 
     async def transfer_leadership(self, target: str | None = None, timeout_s: float = 5.0) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter, and wait for the new leader.

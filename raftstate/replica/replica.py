@@ -374,6 +374,7 @@ class Replica:
         """Record that the connection to `peer` broke."""
         if self._core is not None and self._driver is not None:
             self._core.peer_lost(peer)
+            self.membership.peer_lost(peer)
 
     def _send(self, peer: str, message: Message) -> None:
         if message is not self._encoded[0]:  # followers share the same append object

@@ -274,3 +274,37 @@ async def test_a_leader_that_stops_waits_for_no_voter_whose_connection_is_closed
     transfer = await waits.blocked(waits.membership.hand_over(5))
     assert waits.node.core.transferring
     transfer.cancel()
+
+
+@in_virtual_time
+async def test_a_leader_that_stops_does_not_wait_for_the_dead_one_that_it_has_replaced() -> None:
+    """That connection broke before this server led."""
+    waits = Waits(new_leader())
+    waits.node.sync()
+    waits.node.acknowledge("c")
+    waits.node.core.peer_lost("c")
+    with pytest.raises(TransferFailed, match="no other voter is connected"):
+        await asyncio.wait_for(waits.membership.hand_over(5), 0.1)
+
+
+@in_virtual_time
+async def test_a_leader_that_stops_gives_up_once_its_last_successor_has_stopped_too() -> None:
+    waits = Waits(new_leader())
+    transfer = await waits.blocked(waits.membership.hand_over(5))
+    waits.node.acknowledge("c")
+    assert not await waits.has_ended(transfer)
+    waits.node.core.peer_lost("c")
+    with pytest.raises(TransferFailed, match="no other voter is connected"):
+        await waits.result(transfer)
+
+
+@in_virtual_time
+async def test_a_leader_that_has_stepped_down_waits_for_no_election_among_stopped_servers() -> None:
+    waits = Waits(leader())
+    transfer = await waits.blocked(waits.membership.hand_over(5))
+    waits.node.core.receive("b", RequestVote(2, 2, 1, transfer=True))
+    waits.membership.peer_lost("b")
+    assert not await waits.has_ended(transfer), "c may still win, with this server's vote"
+    waits.membership.peer_lost("c")
+    with pytest.raises(TransferFailed, match="no other voter is connected"):
+        await waits.result(transfer)
