@@ -48,7 +48,9 @@ class Exchange(NamedTuple):
 
     @property
     def failed(self) -> bool:
-        """Whether the status is an error. A missing key or an unhealthy service is a normal result."""
+        """Whether the status is an error. A missing key, an unhealthy service or an unready node is not."""
+        if (self.path, self.status) == ("/v1/status/ready", 429):
+            return False
         if self.method == "GET" and self.path.startswith("/v1/agent/health/") and self.status in (429, 503):
             return False
         return self.status >= 400 and (self.method, self.status) != ("GET", 404)
