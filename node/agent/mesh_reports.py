@@ -24,6 +24,7 @@ from node.agent.membership import Membership
 from node.agent.packet_loss import PacketLoss
 from node.agent.process_monitor import ProcessMonitor
 from node.agent.proxy_config.leaf import LeafManager
+from node.agent.retired_proxies import RetiredProxies
 from node.agent.streams.health import token_check_id
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
@@ -76,6 +77,7 @@ class MeshReports:
         probes: SidecarProbes,
         token_users: Callable[[], Iterable[TokenUser]],
         membership: Membership | None,
+        retired: RetiredProxies,
     ) -> None:
         self._backend = backend
         self._local = local
@@ -95,7 +97,7 @@ class MeshReports:
         self.access_defaults = membership.access_defaults if membership is not None else None
         self.denied_lookups = FailingTargets()
         """What ACLs hide from this agent's DNS servers."""
-        self.processes = ProcessMonitor(self.report_now)
+        self.processes = ProcessMonitor(self.report_now, retired)
         self.packet_loss = PacketLoss()
         self.probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None = None
         self.probe_failed_servers: Callable[[Mapping[str, str]], Awaitable[Sequence[ProbedServer]]] | None = None

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from msgspec.structs import replace
 
+from node.agent.retired_proxies import RetiredProxies
 from node.backend.protocol.reports import SidecarState
 from node.host.process_state.records import RECORDER
 from node.host.process_state.status import AGENT, DNS_BLOCKED, OUT_OF_FILES, PROCESSES_MAX, Condition, ProcessStatus
@@ -26,7 +27,8 @@ Survey = Callable[[], Sequence[ProcessStatus]]
 class ProcessMonitor:
     """Surveys the processes once a minute, when a proxy comes or goes, and with each watched report."""
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
+    def __init__(self, on_change: Callable[[], None], retired: RetiredProxies) -> None:
+        self._retired = retired
         self._on_change = on_change
         self._statuses: Sequence[ProcessStatus] = []
         self._requested = asyncio.Event()
@@ -64,9 +66,11 @@ class ProcessMonitor:
         for _ in rounds():
             self._requested.clear()
             statuses, cpu_s = await asyncio.to_thread(_timed, survey)
-            if self.check_descriptors() and statuses != self._statuses:  # without them, no file seems readable
-                self._statuses = statuses
-                self._on_change()
+            if self.check_descriptors():  # without them, no file seems readable
+                await self._retired.update(statuses)
+                if statuses != self._statuses:
+                    self._statuses = statuses
+                    self._on_change()
             if statuses and test_dns_port is not None:
                 self.set_condition(DNS_BLOCKED, await test_dns_port())
             usual_cpu_s = min(cpu_s, previous_cpu_s)  # one survey may have had to import modules
@@ -82,7 +86,7 @@ class ProcessMonitor:
             self.refresh()
         services = {sidecar.instance: sidecar.service for sidecar in sidecars}
         unready = {sidecar.service for sidecar in sidecars if not sidecar.ready}
-        by_name = {item.name: item for item in self._statuses}
+        by_name = {item.name: self._retired.without_lockout(item) for item in self._statuses}
         by_name[AGENT] = replace(by_name.get(AGENT, ProcessStatus(AGENT)), conditions=self.own_conditions())
         statuses = (replace(item, service=services.get(item.instance, item.instance)) for item in by_name.values())
         reported = [item for item in statuses if not item.is_healthy or (item.service and item.unit_state)]

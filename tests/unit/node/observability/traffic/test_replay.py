@@ -42,7 +42,7 @@ class ReportingProxy:
     def restart_agent(self) -> None:
         self.connected: dict[str, ConnectedSidecar] = {}
         self.traffic = TrafficReports(self.connected, Mock())
-        self.agent = MeshReports(Mock(), Mock(services={}), Mock(), self.traffic, Mock(), tuple, None)
+        self.agent = MeshReports(Mock(), Mock(services={}), Mock(), self.traffic, Mock(), tuple, None, Mock())
 
     def connect(self) -> None:
         feed = Mock(used_upstreams=tuple, sent=Mock(tests=(), describe_tests=lambda at: ""))
