@@ -32,6 +32,8 @@ class EffectiveSetting(Wire, frozen=True):
     cluster_wide: bool
     cluster_value: str
     """Empty if the cluster has none."""
+    cluster_index: int
+    """The index at which the cluster's value was last changed; 0 if it has none."""
 
 
 def explain(running: Configuration, wanted: Configuration, cluster: ClusterSettings) -> list[EffectiveSetting]:
@@ -45,6 +47,7 @@ def explain(running: Configuration, wanted: Configuration, cluster: ClusterSetti
             after_restart=_shown(wanted, key) if wanted.value(key) != running.value(key) else None,
             cluster_wide=declared.setting.shared,
             cluster_value=rows[key].field_value if key in rows else "",
+            cluster_index=rows[key].modify_index if key in rows else 0,
         )
         for key, declared in SETTINGS.items()
     ]

@@ -112,7 +112,9 @@ class ServerCore:
         self.actions = Actions(self.store, self._apply)
         self.level = FeatureLevel(self.replica, self.peers, self._apply, self._operator, self.actions)
         self.lock_delays = LockDelayTimers(self.replica, lambda command: self.duties.write(command))
-        self.recoveries = Recoveries(self.replica, lambda command: self.duties.write(command), self._dial_any_cluster)
+        self.recoveries = Recoveries(
+            self.replica, lambda command: self.duties.write(command), self._dial_any_cluster, storage.recovery
+        )
         self.backend = self._make_backend(federation, replication)
         self.handlers = self.backend.handlers
         self.datacenter = LocalDatacenter(config, self.backend, self._replication_token)

@@ -131,6 +131,9 @@ class Restorer:
         if header.format not in READABLE_FORMATS:
             raise _damaged(f"its format is {header.format}, and this version reads {FORMAT}: use a newer version")
         self._header = header
+        self._restored.index = header.index
+        self._restored.clock_us = header.clock_us
+        self._restored.offset = header.offset
 
     def _read_rows(self, name: str, body: msgspec.Raw) -> None:
         table = self._tables.get(name)
@@ -179,10 +182,7 @@ class Restorer:
         log. ``note`` is for the state machine's observer.
         """
         self.check()
-        assert self._header is not None
-        restored, header = self._restored, self._header
-        restored.index, restored.clock_us, restored.offset = header.index, header.clock_us, header.offset
-        return self._install(restored, at, note)
+        return self._install(self._restored, at, note)
 
 
 def tokens_in(chunk: bytes) -> list[Token]:
@@ -224,6 +224,15 @@ def trust_domain_in(chunk: bytes) -> str:
         return next((_config_decoder.decode(row).trust_domain for row in _rows_decoder.decode(body)), "")
     except msgspec.DecodeError:
         return ""
+
+
+def index_in(chunk: bytes) -> int:
+    """Return the state's index, which its rows' indexes compare with; 0 unless the chunk is the header."""
+    try:
+        name, body = _decoder.decode(chunk)
+        return _header_decoder.decode(body).index if name == "lictor-state" else 0
+    except msgspec.DecodeError:
+        return 0
 
 
 def rows_in(chunk: bytes) -> tuple[str, int]:

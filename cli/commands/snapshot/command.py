@@ -173,7 +173,7 @@ def restore(args: Args) -> None:
             progress.step = "Checking which ACL tokens the snapshot lacks"
             warn_of_lost_tokens(api, saved.of(Tokens))
             progress.step = "Checking which denials and revocations the snapshot lacks"
-            warn_of_undone_changes(api, saved, summary.header.index, foreign=foreign, is_secondary=bool(source))
+            warn_of_undone_changes(api, saved, summary.header, foreign=foreign, is_secondary=bool(source))
             progress.step = "Checking whether the snapshot has the external CA"
             ca_warning = external_ca_warning(api, ca_rows)
             if key is not None and key_states:

@@ -31,6 +31,8 @@ class Repeat(NamedTuple):
 
     command: str
     arguments: tuple[str, ...]
+    name: str
+    """Names the object in a list without commands."""
     stdin: str = ""
     label: str = ""
     """Names the object, if the arguments do not."""
@@ -42,6 +44,24 @@ class Repeat(NamedTuple):
         scope = ("-datacenter", datacenter) if datacenter else ()
         pipe = f"printf %s {shlex.quote(self.stdin)} | " if self.stdin else ""
         yield f"{pipe}lictor {self.command} {shlex.join((*scope, *self.arguments))}"
+
+
+class Divergence(NamedTuple):
+    """Tells the cluster's own changes from the snapshot's writes that the cluster has lost."""
+
+    common_index: int | None = None
+    """The last write that both have. None: take every difference for a change of the cluster."""
+
+    def was_known(self, saved: Intention | Token | Role | Policy) -> bool:
+        """Whether the cluster has had this row of the snapshot, so that it was deleted if it is missing."""
+        return self.common_index is None or saved.create_index <= self.common_index
+
+    def is_unseen(self, modify_index: int) -> bool:
+        """Whether the snapshot has not seen this write of the cluster."""
+        return self.common_index is None or modify_index > self.common_index
+
+
+NO_LOST_WRITES = Divergence()
 
 
 class Link(Wire, frozen=True):
@@ -83,7 +103,7 @@ def _revoke(row: Revocation) -> Repeat:
         subject: tuple[str, ...] = ("-service-id", row.service_id, "-node", row.node)
     else:
         subject = (_SUBJECT_FLAGS.get(row.kind, row.kind), row.value, *_flag("-service", row.service))
-    return Repeat("identity revoke", (*subject, *_flag("-reason", row.reason)))
+    return Repeat("identity revoke", (*subject, *_flag("-reason", row.reason)), f"revocation/{subject[1]}")
 
 
 def _flag(name: str, value: str) -> tuple[str, ...]:
@@ -98,7 +118,12 @@ def deleted_tokens(saved: Iterable[Token], current: Collection[AclObject], now: 
     hashes = {hashlib.sha256(row.secret_id.encode()).hexdigest() for row in current}
     unreadable = {ANONYMOUS_ID, *(row.accessor_id for row in current if row.secret_id in _HIDDEN_SECRETS)}
     return [
-        Repeat("acl token delete", ("-accessor-id", token.accessor_id), label=_token_label(token))
+        Repeat(
+            "acl token delete",
+            ("-accessor-id", token.accessor_id),
+            f"token/{token.accessor_id}",
+            label=_token_label(token),
+        )
         for token in saved
         if token.secret_hash not in hashes
         and token.accessor_id not in unreadable
@@ -128,7 +153,9 @@ def without_host_tokens(
 def deleted_objects(kind: str, saved: Iterable[Policy | Role], current: Iterable[AclObject]) -> list[Repeat]:
     """Return the policies or roles that would exist again."""
     ids = {row.id for row in current}
-    return [Repeat(f"acl {kind} delete", ("-name", row.name)) for row in saved if row.id not in ids]
+    return [
+        Repeat(f"acl {kind} delete", ("-name", row.name), f"{kind}/{row.name}") for row in saved if row.id not in ids
+    ]
 
 
 def changed_policies(saved: Iterable[Policy], current: Iterable[AclObject]) -> list[str]:
@@ -167,24 +194,31 @@ def default_policies(saved: Iterable[ClusterSetting], current: Mapping[str, str]
     """Return the stored defaults of deny that the snapshot lacks."""
     denying = {row.name for row in saved if row.field_value == DENY}
     lost = [name for name in _DEFAULT_POLICIES if current.get(name) == DENY and name not in denying]
-    return [Repeat("settings set", (name.removeprefix("cluster."), DENY)) for name in lost]
+    return [Repeat("settings set", (name.removeprefix("cluster."), DENY), f"setting/{name}") for name in lost]
 
 
-def intentions(saved: Iterable[Intention], current: Iterable[Intention], *, has_deletions: bool) -> list[Repeat]:
+def intentions(
+    saved: Iterable[Intention],
+    current: Iterable[Intention],
+    *,
+    has_deletions: bool,
+    divergence: Divergence = NO_LOST_WRITES,
+) -> list[Repeat]:
     """Return the changes to intentions that may have denied a call.
 
     ``has_deletions``: whether an intention that only the snapshot has was deleted, and is not just unknown here.
     """
-    before = {sides_of(row): _rule_of(row) for row in saved}
+    before = {sides_of(row): row for row in saved}
     repeats = []
     for row in current:
-        old = before.pop(sides_of(row), None)
+        saved_row = before.pop(sides_of(row), None)
+        old = _rule_of(saved_row) if saved_row is not None else None
         new = _rule_of(row)
-        if old != new and new != _ALLOW_ALL and old != _DENY_ALL:
+        if old != new and new != _ALLOW_ALL and old != _DENY_ALL and divergence.is_unseen(row.modify_index):
             repeats.append(_create(row, has_ports=old is not None and bool(old.ports)))
     if has_deletions:
-        deleted = [pair for pair, old in before.items() if old.action != DENY]
-        repeats += [Repeat("intentions delete", _pair_flags(*pair)) for pair in deleted]
+        deleted = [pair for pair, row in before.items() if _rule_of(row).action != DENY and divergence.was_known(row)]
+        repeats += [Repeat("intentions delete", _pair_flags(*pair), _pair_name(*pair)) for pair in deleted]
     return repeats
 
 
@@ -202,9 +236,10 @@ _DENY_ALL = Intention("", "", action=DENY)
 def _create(row: Intention, *, has_ports: bool) -> Repeat:
     """``has_ports``: whether it replaces an intention with named ports, which a write would otherwise keep."""
     source, destination = sides_of(row)
+    name = _pair_name(source, destination)
     if row.permissions or row.jwt:
         body = {"SourceName": source, "DestinationName": destination, **_fields_to_write(row)}
-        return Repeat("intentions create", ("-replace", "-file", "-"), json.dumps(body))
+        return Repeat("intentions create", ("-replace", "-file", "-"), name, json.dumps(body))
     flags = ["-replace", f"-{row.action}", *_pair_flags(source, destination)]
     if row.ports:
         flags += ["-port", ",".join(row.ports)]
@@ -213,7 +248,7 @@ def _create(row: Intention, *, has_ports: bool) -> Repeat:
     flags += _flag("-description", row.description)
     for key, value in row.meta.items():
         flags += ["-meta", f"{key}={value}"]
-    return Repeat("intentions create", tuple(flags))
+    return Repeat("intentions create", tuple(flags), name)
 
 
 def _fields_to_write(row: Intention) -> dict[str, object]:
@@ -229,6 +264,10 @@ def _without_empty(value: object) -> object:
     if isinstance(value, list | tuple):
         return [_without_empty(item) for item in value]
     return value
+
+
+def _pair_name(source: str, destination: str) -> str:
+    return f"intention {source} => {destination}"
 
 
 def _pair_flags(source: str, destination: str) -> tuple[str, ...]:

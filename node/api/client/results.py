@@ -640,6 +640,7 @@ class EffectiveSetting(TypedDict):
     AfterRestart: Any
     ClusterWide: bool
     ClusterValue: str
+    ClusterIndex: NotRequired[int]
 
 
 class Ejection(TypedDict):
@@ -1850,6 +1851,22 @@ class RoleRow(TypedDict):
     Hash: str
     CreateIndex: int
     ModifyIndex: int
+
+
+class Rollback(TypedDict):
+    """`node.backend.protocol.rollbacks.Rollback`."""
+
+    KeptIndex: NotRequired[int]
+    FromCluster: NotRequired[str]
+    ToCluster: NotRequired[str]
+    ID: NotRequired[str]
+
+
+class Rollbacks(TypedDict):
+    """`node.backend.protocol.rollbacks.Rollbacks`."""
+
+    ClusterID: NotRequired[str]
+    Rollbacks: NotRequired[list[Rollback]]
 
 
 class RootRow(TypedDict):

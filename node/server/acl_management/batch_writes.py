@@ -17,6 +17,7 @@ from node.backend.acl.tokens import TokenResolver, using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import Outcome, WriteBatch
+from node.backend.protocol.rollbacks import ROLLBACKS_KEY
 from node.backend.protocol.wire import encode
 from node.errors import BadRequest, Refused
 from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
@@ -28,10 +29,10 @@ _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
 _decoder = msgspec.msgpack.Decoder(c.Batch)
 _kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
 _INTERNAL_BYTES = INTERNAL_PREFIX.encode()
-_RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY, LINEAGE_KEY)
+_RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY, LINEAGE_KEY, ROLLBACKS_KEY)
 """Any key of the ring could seal a forged CA, and a purge that cannot be opened discards the whole history.
 
-The lineage decides which hosts follow the cluster.
+The lineage decides which hosts follow the cluster, and the rollbacks which lifted denials a restore reports.
 """
 
 

@@ -1,4 +1,4 @@
-"""The leader extends the lineage after a recovery, and then watches for the servers that it has replaced."""
+"""The leader records a recovery or a restore in the state, and then watches for the servers that it has replaced."""
 
 from __future__ import annotations
 
@@ -15,16 +15,18 @@ from msgspec.structs import replace
 from node.backend.protocol.consensus_rpcs import StrayServer
 from node.backend.protocol.lineage import Lineage, after_recovery, after_taking_hosts, cluster_id_of, may_continue
 from node.backend.protocol.operator_rpcs import TakeHosts
+from node.backend.protocol.rollbacks import GetRollbacks, Rollback, Rollbacks
 from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.lineage_probe import probe_lineage, reported_lineage
 from node.backend.selection.server_names import SERVER_SERVICE
 from node.errors import NodeError, NoLeader, UntrustedServer
-from node.server.lineage.stored import Record, lineage_of, record_in, storing
+from node.server.lineage.stored import Record, lineage_of, record_in, rollbacks_in, storing, storing_rollbacks
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
 from raftstate.model.values.address import host_port
+from raftstate.raft.membership import Recovery
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command
 from raftstate.state.store import Store
@@ -43,24 +45,30 @@ class RecoveredState(NamedTuple):
     lineage: Lineage
     servers: Mapping[str, str]
     """Their addresses, by name."""
+    last_index: int = 0
 
     @classmethod
     def of(cls, store: Store) -> RecoveredState:
         """Read a state."""
         rows = store.services.by_name.get(SERVER_SERVICE, {}).values()
         servers = {row.node: host_port(store.nodes.rows[row.node].address, row.port) for row in rows}
-        return cls(record_in(store).lineage, servers)
+        return cls(record_in(store).lineage, servers, store.index)
 
 
 class Recoveries:
-    """``write`` does not forward to another leader. ``dial`` connects to an address without naming a cluster."""
+    """``write`` does not forward to another leader. ``dial`` connects to an address without naming a cluster.
+
+    ``forced``: the last recovery that an operator has run on this server.
+    """
 
     def __init__(
         self,
         replica: Replica,
         write: Callable[[Command], Awaitable[object]],
         dial: Callable[[str], Awaitable[ClientConnection]],
+        forced: Recovery | None,
     ) -> None:
+        self._forced = forced
         self._replica = replica
         self._write = write
         self._dial = dial
@@ -98,6 +106,10 @@ class Recoveries:
         """Store the lineage. If that makes this cluster a copy, return a running server of the original."""
         try:
             async with self._writing:
+                rollback = Rollback(
+                    backup.last_index, cluster_id_of(backup.lineage), self._replica.cluster_id, _suffix()
+                )
+                await self._write(storing_rollbacks((*rollbacks_in(self._store), rollback)))
                 return await self._record_recovery(before, backup)
         except (NodeError, RaftError) as error:
             log.warning("leader: the next leader will store the lineage of the restored state: %s", error)
@@ -114,6 +126,25 @@ class Recoveries:
             await self._write(storing(replace(record, lineage=after_taking_hosts(record.lineage, _suffix()))))
         log.warning("leader: hosts that reach none of their own servers may now follow this cluster")
 
+    async def rollbacks(self, request: GetRollbacks) -> Rollbacks:
+        """Handle `GetRollbacks`. Raises RaftError."""
+        await self._replica.reads.barrier("default")
+        return Rollbacks(self._replica.cluster_id, self._rollbacks())
+
+    def _rollbacks(self) -> tuple[Rollback, ...]:
+        """Return the stored rollbacks, followed by that of a forced recovery which no leader has stored yet."""
+        stored = rollbacks_in(self._store)
+        forced = self._forced
+        cluster_id = self._replica.cluster_id
+        if forced is None or not forced.kept_index or forced.cluster_id != cluster_id:
+            return stored
+        if self._has_stored_lineage() or (stored and stored[-1].to_cluster == cluster_id):
+            return stored
+        return (*stored, Rollback(forced.kept_index, forced.former_cluster_id, cluster_id))
+
+    def _has_stored_lineage(self) -> bool:
+        return cluster_id_of(record_in(self._store).lineage) == self._replica.cluster_id
+
     async def _lead(self) -> float | None:
         """Return when the next round is due; None if only an election or a restore can bring work."""
         await self._replica.reads.leader_caught_up(WATCH_INTERVAL_S)
@@ -121,7 +152,9 @@ class Recoveries:
         if not (cluster_id and self._store.ca_roots.rows):  # a new cluster stores its lineage before its CA
             return RETRY_S
         async with self._writing:
-            if cluster_id_of(record_in(self._store).lineage) != cluster_id:
+            if (rollbacks := self._rollbacks()) != rollbacks_in(self._store):
+                await self._write(storing_rollbacks(rollbacks))
+            if not self._has_stored_lineage():
                 await self._record_recovery(Record((cluster_id,)), RecoveredState.of(self._store))
         record = record_in(self._store)
         former_servers = self._without_members(record.former_servers)

@@ -1,4 +1,4 @@
-"""The lineage in the replicated state."""
+"""The lineage and the rollbacks in the replicated state."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from node.backend.protocol.lineage import Lineage, of_state
+from node.backend.protocol.rollbacks import ROLLBACKS_KEY, ROLLBACKS_MAX, Rollback, decode_rollbacks
 from raftstate.model.rows.kv import LINEAGE_KEY
 from raftstate.state.commands import KVSet
 from raftstate.state.store import Store
@@ -43,6 +44,17 @@ def lineage_of(store: Store, cluster_id: str) -> Lineage:
 def storing(record: Record) -> KVSet:
     """Return the write that stores a record."""
     return KVSet(LINEAGE_KEY, msgspec.json.encode(record))
+
+
+def rollbacks_in(store: Store) -> tuple[Rollback, ...]:
+    """Return the stored rollbacks."""
+    row = store.kv.rows.get(ROLLBACKS_KEY)
+    return decode_rollbacks(row.value) if row is not None else ()
+
+
+def storing_rollbacks(rollbacks: tuple[Rollback, ...]) -> KVSet:
+    """Return the write that stores the newest of these."""
+    return KVSet(ROLLBACKS_KEY, msgspec.json.encode(rollbacks[-ROLLBACKS_MAX:]))
 
 
 @lru_cache(maxsize=4)

@@ -114,7 +114,7 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
         members = _with_stored_ids(members, state.members)
         origin = state.cluster_id or trust_domain_of(state.machine.store)
         cluster_id = str(uuid.uuid5(_NAMESPACE, " ".join((origin, *members.voters))))
-        recovery = Recovery(state.current_term, members, cluster_id)
+        recovery = Recovery(state.current_term, members, cluster_id, state.cluster_id, state.machine.store.index)
         write_durably(disk, str(directory / RECOVERY_FILE), msgspec.json.encode(recovery) + b"\n")
         if salvage is not None:
             shutil.rmtree(directory / HISTORY, ignore_errors=True)  # the indexes of lost entries will be reused

@@ -95,6 +95,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("PUT /v1/operator/raft/peer", "?id=x&address=10.0.0.1:8300", None, OP_W),
     ("POST /v1/operator/raft/transfer-leader", "", None, OP_W),
     ("PUT /v1/operator/raft/transfer-leader", "", None, OP_W),
+    ("GET /v1/operator/raft/rollbacks", "", None, ACL_W),
     ("PUT /v1/operator/raft/take-hosts", "", None, OP_W),
     ("PUT /v1/operator/join-token", "", {"Role": "client"}, OP_W),
     ("GET /v1/operator/federation", "/v1/operator/federation", None, 'operator = "read"'),
