@@ -11,4 +11,5 @@ NOTES: tuple[str, ...] = (
     "In the JSON metrics, the consul.* counters and samples cover ten seconds, instead of the time since the start.",
     "Syslog lines start with consul[PID]: or lictor[PID]:.",
     "dns_config.soa.min_ttl takes effect, so resolvers cache negative responses for that long.",
+    "A mesh host with a new encrypt and retry_join refuses the other cluster until you delete its tls directory.",
 )

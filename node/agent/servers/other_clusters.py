@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from node.agent.servers.known_servers import KnownServers
-from node.backend.protocol.lineage import REFUSAL_REMEDY, Lineage, RefusalReason, refusal_reason
+from node.backend.protocol.lineage import MOVE_REMEDY, REFUSAL_REMEDY, Lineage, RefusalReason, refusal_reason
 from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.lineage_probe import probe_lineage, reported_lineage
@@ -43,7 +43,8 @@ class OtherClusters:
     def reason(self) -> str:
         """Return why the agent follows none of them, and what to do; empty if it refuses none."""
         for address, refusal in self.refusals.items():
-            return f"{refusal.server} at {address} belongs to a cluster that {refusal.reason}. {REFUSAL_REMEDY}"
+            remedy = MOVE_REMEDY if refusal.reason is RefusalReason.MOVED else REFUSAL_REMEDY
+            return f"{refusal.server} at {address} belongs to a cluster that {refusal.reason}. {remedy}"
         return ""
 
     async def find_successor(self, addresses: list[str], *, is_own_running: bool) -> HeartbeatReply | None:
@@ -65,7 +66,8 @@ class OtherClusters:
         is_new = bool(refusals) and not self.refusals
         self.refusals = refusals
         if is_new:
-            log.warning("rpc: this agent keeps its last state, because %s", self.reason())
+            effect = "has no servers" if self._known.lineage.has_moved else "keeps its last state"
+            log.warning("rpc: this agent %s, because %s", effect, self.reason())
         return None
 
     def close(self) -> None:
@@ -82,7 +84,8 @@ class OtherClusters:
             if connection is None or connection.closed:
                 connection = await self._dial(address)
                 self._connections[address] = connection
-            reply = await probe_lineage(connection, refusal.lineage if refusal is not None else ())
+            refused = refusal.lineage if refusal is not None else ()
+            reply = await probe_lineage(connection, refused, has_moved=self._known.lineage.has_moved)
             return (connection.peer.node, reply) if reply.known_leader else None
         if connection is not None:
             connection.abort()

@@ -11,9 +11,11 @@ PROBE_NODE_ID = "visitor"
 TIMEOUT_S = 2.0
 
 
-async def probe_lineage(connection: ClientConnection, refused: Lineage = ()) -> HeartbeatReply:
-    """Return what the server would tell its own agents. ``refused``: see `Heartbeat`. Raises NodeError."""
-    request = encode(Heartbeat(node_id=PROBE_NODE_ID, refused=refused))
+async def probe_lineage(
+    connection: ClientConnection, refused: Lineage = (), *, has_moved: bool = False
+) -> HeartbeatReply:
+    """Return what the server would tell its own agents. See `Heartbeat` for the rest. Raises NodeError."""
+    request = encode(Heartbeat(node_id=PROBE_NODE_ID, refused=refused, has_moved=has_moved))
     return decode(await connection.call(HEARTBEAT, request, TIMEOUT_S), HeartbeatReply)
 
 

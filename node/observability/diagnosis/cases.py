@@ -91,6 +91,7 @@ class Case(StrEnum):
     NO_DATA = "no-data"
     NO_DESCRIPTORS = "no-descriptors"
     SET_UP = "set-up"
+    MOVED = "moved"
 
     # Why a gateway drops connections
     PROXY_PROTOCOL = "proxy-protocol"

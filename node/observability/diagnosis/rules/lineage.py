@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
+from node.backend.protocol.lineage import RefusalReason
+from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
@@ -15,11 +18,21 @@ def refused_servers(evidence: Evidence) -> Iterator[Finding]:
     """This node reaches servers with a leader, but does not follow them."""
     if refused := [server for server in evidence.probed_servers if server.objection]:
         names = [server.node for server in refused]
-        yield codes.NODE_REFUSES_CLUSTER(node=evidence.node, servers=names, objection=refused[0].objection)
+        objection = refused[0].objection
+        finding = partial(codes.NODE_REFUSES_CLUSTER, node=evidence.node, servers=names, objection=objection)
+        if objection == RefusalReason.MOVED:
+            yield finding(case=Case.MOVED, state="no cached answers")
+        else:
+            yield finding(state="its last state")
 
 
 @rule
 def refusing_hosts(evidence: Evidence) -> Iterator[Finding]:
     """Hosts reach this cluster, but do not follow it."""
-    if nodes := evidence.actions.refusing_nodes:
-        yield codes.HOSTS_REFUSE_CLUSTER(nodes=list(nodes))
+    moved = evidence.actions.moved_nodes
+    if others := [node for node in evidence.actions.refusing_nodes if node not in moved]:
+        yield codes.HOSTS_REFUSE_CLUSTER(nodes=others, state="their last state")
+    if moved:
+        yield codes.HOSTS_REFUSE_CLUSTER(
+            case=Case.MOVED, nodes=list(moved), state="no cached answers, because they come from another cluster"
+        )
