@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.agent.checks.ttl_states import TtlState
+from node.agent.local import Owner
 from node.agent.store import SavedCheck, SavedService
 from node.backend.acl.tokens import AgentTokens
 from node.config.consul.agent import ConsulAgent
@@ -74,15 +75,17 @@ def _save_all(directory: Path, saved: SavedRegistrations, configured: dict[str, 
         if check.service_id in saved.services and check.type():
             checks_by_service[check.service_id].append(check)
         elif check.service_id in saved.services or not check.service_id:
-            _save(directory, check.check_id, SavedCheck(check))
+            _save(directory, check.check_id, SavedCheck(check, Owner.API))
         elif check.service_id in configured:  # saved checks are restored before the configuration is applied
             service = replace(configured[check.service_id], check=None, checks=())
-            _save(directory, check.service_id, SavedService(service))
-            _save(directory, check.check_id, SavedCheck(check))
+            _save(directory, check.service_id, SavedService(service, owner=Owner.FILE))
+            _save(directory, check.check_id, SavedCheck(check, Owner.API))
         else:
             log.warning("check %s is not adopted: its service %s is unknown", check.check_id, check.service_id)
     for service_id, checks in checks_by_service.items():
-        _save(directory, service_id, replace(saved.services[service_id], checks=tuple(checks)))
+        owners = {check.check_id: Owner.API for check in checks}
+        adopted = replace(saved.services[service_id], checks=tuple(checks), owner=Owner.API, check_owners=owners)
+        _save(directory, service_id, adopted)
 
 
 def _save(directory: Path, id: str, saved: SavedService | SavedCheck) -> None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cli.api.client import Api
 from node.agent.checks.ttl_states import TtlState
+from node.agent.local import Owner
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
@@ -92,8 +93,14 @@ def _read_lictor_registrations(directory: Path) -> SavedRegistrations:
         connect = saved.service.connect
         if saved.service.service_id() in configured.services and connect and connect.sidecar_service is not None:
             from_files.add(saved.service.service_id() + SIDECAR_SUFFIX)
+    checks = [
+        check
+        for saved in services
+        for check in saved.checks
+        if saved.service.service_id() not in from_files or saved.check_owners.get(check.check_id) is Owner.API
+        if not check.sidecar
+    ]
     services = [saved for saved in services if saved.service.service_id() not in from_files]
-    checks = [check for saved in services for check in saved.checks if not check.sidecar]
     checks += [saved.check for saved in standalone if saved.check.check_id not in configured.checks]
     return SavedRegistrations(
         {saved.service.service_id(): saved for saved in services},

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from pathlib import Path
 
 import msgspec
 
-from node.host.files import read_json_file, write_private
+from node.agent.store import AgentStore
+from node.host.files import read_json_file
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
-
-log = logging.getLogger("lictor.agent.checks")
 
 SAVE_INTERVAL_S = 1.0
 """Applications may report many times a second. An agent crash loses at most this many seconds of updates."""
@@ -31,8 +29,9 @@ class TtlState(msgspec.Struct, frozen=True, rename="pascal"):
 class TtlStates:
     """The updates by check id, and the file that they are saved in."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, store: AgentStore) -> None:
         self._path = path
+        self._store = store
         self._states: dict[str, TtlState] = {}
         self._changed = asyncio.Event()
         self._tasks = Tasks("TTL checks")
@@ -46,7 +45,7 @@ class TtlStates:
         """Save the latest changes."""
         await self._tasks.close()
         if self._changed.is_set():
-            await asyncio.to_thread(self._save, dict(self._states))
+            await self._save()
 
     def get(self, check_id: str) -> TtlState | None:
         """Return the latest update of a check."""
@@ -66,14 +65,11 @@ class TtlStates:
         for _ in rounds():
             await self._changed.wait()
             self._changed.clear()
-            await asyncio.to_thread(self._save, dict(self._states))
+            await self._save()
             await asyncio.sleep(SAVE_INTERVAL_S)
 
-    def _save(self, states: dict[str, TtlState]) -> None:
-        try:
-            write_private(self._path, msgspec.json.encode(states))
-        except OSError as error:
-            log.warning("cannot save the state of TTL checks in %s: %s", self._path, error)
+    async def _save(self) -> None:
+        await self._store.write_eventually(self._path, msgspec.json.encode(self._states))
 
     def _load(self) -> dict[str, TtlState]:
         return read_json_file(self._path, dict[str, TtlState]) or {}

@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from node.agent.checks.runner import CheckResult
+from node.processes.startup.configured import ConfiguredAgent
 from tests.support.api.http_api import serving
+from tests.support.consul.agent_files import agent_of
 from tests.support.promises import eventually
 
 REGISTER = "/v1/agent/service/register"
@@ -67,3 +69,27 @@ async def test_an_unchanged_script_stops_when_scripts_are_disabled(tmp_path: Pat
         node.agent.options.enable_script_checks = False
         node.agent.checks.add(node.agent.local.checks["service:web"])
         await eventually(probes[0].cancelled)
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        (REGISTER, {"Name": "web", "Check": {"TTL": "1h"}}),
+        ("/v1/agent/check/register", {"ID": "service:web", "Name": "web", "ServiceID": "web", "TTL": "1h"}),
+    ],
+)
+async def test_a_registration_restarts_the_critical_time_and_a_reload_does_not(tmp_path: Path, path, body) -> None:
+    files = agent_of({"service": {"name": "web", "check": {"ttl": "1h"}}}, dev=True)
+    async with serving(tmp_path) as node:
+        checks = node.agent.local.checks
+        configured = ConfiguredAgent(node.agent, node.backend, None)
+        await configured.apply(files)
+        await node.put("/v1/agent/check/fail/service:web")
+        crashed_at = checks["service:web"].critical_since
+        await configured.apply(files)
+        assert checks["service:web"].critical_since == crashed_at
+        await node.put(path, body)
+        assert (checks["service:web"].row.status, checks["service:web"].critical_since) == ("critical", None)
+        await node.put("/v1/agent/check/fail/service:web")
+        assert checks["service:web"].critical_since > crashed_at
+        await configured.close()
