@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
@@ -158,12 +158,12 @@ class Faults:
         begin_s = self.recorder.now_s()
         self.log(f"{begin_s:6.1f} s  {kind} {', '.join(names)} for {duration_s:.1f} s")
         try:
-            await self._inject(kind, nodes)
+            await _to_the_end(self._inject(kind, nodes))
             await asyncio.sleep(duration_s)
             if kind in SLOW_FAULTS:
                 await self._disturb_slow_cluster(until_s)
         finally:
-            await self._undo(kind, nodes)
+            await _to_the_end(self._undo(kind, nodes))
             self.injected.append(Fault(kind, tuple(names), begin_s, self.recorder.now_s()))
 
     async def _targets(self, kind: str) -> list[str]:
@@ -257,6 +257,16 @@ class Faults:
         self.disks.free(node)
         self.cluster.stop([node])
         self.cluster.start([node])
+
+
+async def _to_the_end(step: Awaitable[None]) -> None:
+    """Finish a step even if the caller is cancelled. Otherwise a thread could inject a fault that was undone."""
+    task = asyncio.ensure_future(step)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise
 
 
 async def _on_each(nodes: list[str], action: NodeAction) -> None:
