@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
-from node.host.files import file_name, remove, write_private
+from node.host.files import file_name, make_private_directory, remove, write_private
 from node.jobs import AgentJob
 from node.tasks import Tasks, wait_for_event
 from proxy.net.jobs import record_success
@@ -128,6 +128,6 @@ class CacheFiles:
 
 def _create_unsynced(path: Path, data: bytes) -> None:
     """Create a file without waiting for the disk. If a power cut truncates it, `CacheFiles.load` discards it."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_private_directory(path.parent)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(data)
