@@ -47,8 +47,9 @@ def start(federation: Datacenters, targets: Sequence[Target], *, wait: bool = Tr
         can_form_cluster = not federation.partitioned_nodes() and not any(
             item.missing_servers() for item in supervisors
         )
-        for supervisor, names in started.items():
-            if names and wait:
+        for supervisor in supervisors:
+            starting = [name for name in supervisor.starting_nodes() if (supervisor, name) in targets]
+            if wait and (names := list(dict.fromkeys([*started[supervisor], *starting]))):
                 echo(f"Starting {', '.join(names)} in {supervisor.config.datacenter} …")
                 supervisor.wait_ready(names, lambda text: echo(f"  {text}"))
         if wait and can_form_cluster:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -13,6 +13,7 @@ from cli.errors import CliError, UsageError, UserFacingError
 from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.processes import RUNNING
+from cli.local.cluster.signals import uninterrupted
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from node.waiting import polls
 from raftstate.model.values.address import host_port
@@ -45,9 +46,10 @@ def write_plans(layout: Layout, plans: Sequence[Plan]) -> None:
     """Write each datacenter's file, and the key that they share."""
     from node.host.files import write_private
 
-    for plan in plans:
-        write_plan(Layout(layout.directory / plan.datacenter), plan)
-    write_private(layout.directory / FEDERATION_KEY, base64.b64encode(os.urandom(32)) + b"\n")
+    with uninterrupted():
+        for plan in plans:
+            write_plan(Layout(layout.directory / plan.datacenter), plan)
+        write_private(layout.directory / FEDERATION_KEY, base64.b64encode(os.urandom(32)) + b"\n")
 
 
 def remove_all(layout: Layout, remove_one: Callable[[Layout], bool] = remove) -> bool:
@@ -65,9 +67,10 @@ def remove_all(layout: Layout, remove_one: Callable[[Layout], bool] = remove) ->
 class Datacenters:
     """The supervisors of a local federation. A node is named ``NODE.DATACENTER``, as in ``members -wan``."""
 
-    def __init__(self, layout: Layout, token: str = "") -> None:
+    def __init__(self, layout: Layout, token: str = "", datacenters: Mapping[str, Layout] | None = None) -> None:
         self.layout = layout
-        self.supervisors = {name: Supervisor(item, token=token) for name, item in layout.datacenters.items()}
+        datacenters = datacenters or layout.datacenters
+        self.supervisors = {name: Supervisor(item, token=token) for name, item in datacenters.items()}
 
     def find_all(self, words: Iterable[str]) -> list[Target]:
         """Resolve ``DATACENTER`` to all its nodes, and ``NODE.DATACENTER`` as `Supervisor.find` does."""

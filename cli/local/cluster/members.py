@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from cli.local.cluster.layout import Layout, tables_of
+from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim
 from node.config.local_cluster import Tables, nodes_in
 from node.errors import NodeError
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def declared_nodes(layout: Layout) -> Tables:
     """Return the table of each node that the cluster's file, or else its flags, ask for."""
-    return dict(nodes_in(layout.placement.with_default_nodes(tables_of(layout.config)).get("nodes")))
+    return dict(nodes_in(layout.placement.with_default_nodes(layout.tables()).get("nodes")))
 
 
 def deleted_nodes(layout: Layout) -> list[str]:
@@ -37,7 +37,7 @@ def deleted_nodes(layout: Layout) -> list[str]:
 def is_needed(layout: Layout, config: ClusterConfig, name: str, peers: Collection[str]) -> bool:
     """Whether a deleted node still votes or has workloads. Not so after ``lictor leave``, or if it was renamed."""
     data_dir = config.nodes[name].data_dir
-    declared = layout.place(layout.config, layout.placement).nodes.values()
+    declared = layout.read(layout.tables(), layout.config, layout.placement).nodes.values()
     if not data_dir.exists() or any(node.data_dir == data_dir for node in declared):
         return False
     return name in peers or any(workload.node == name for workload in layout.workloads)

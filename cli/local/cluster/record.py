@@ -23,6 +23,8 @@ class Record(msgspec.Struct, frozen=True):
     placement: Placement = msgspec.field(default_factory=Placement)
     applied: dict[str, str] | None = None
     """The digests of the file's parts as of the last ``up -config``. See `cli.local.cluster.edits`."""
+    directory: str = ""
+    """Where the record was written; empty up to 0.12.0. See `cli.local.cluster.moves`."""
 
 
 def read_record(path: Path) -> Record | None:

@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from cli.api.local_nodes import DIR_VARIABLE
 from cli.errors import UsageError
 from cli.local.cluster.app_launcher import launch_command, placeholders
 from cli.local.cluster.checks import check_of
+from node.api.client.address import DEFAULT_ADDRESS
 from node.config.local_cluster import Placement
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from proxy.transparent.settings import parse_pass
@@ -113,6 +115,23 @@ def workloads_of(config: ClusterConfig, placement: Placement | None = None) -> l
     nodes = {workload.proxy: workload.node for workload in workloads if workload.proxy}
     proxies = [Workload(name, PROXY, name, node, ("connect", "-all")) for name, node in nodes.items()]
     return proxies + workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
+
+
+def agent_variables(workload: Workload, config: ClusterConfig) -> dict[str, str]:
+    """Return the variable that names an app's agent, if the default address is not in the app's cluster.
+
+    Some libraries prefer the variable to their own arguments, so it is set only where it is needed.
+    """
+    addresses = {name: node.http_endpoint for name, node in config.nodes.items()}
+    if workload.role != SERVICE or workload.node not in addresses or DEFAULT_ADDRESS in addresses.values():
+        return {}
+    if "-transparent" in workload.arguments:  # its private network does not reach that address
+        return {}
+    if DIR_VARIABLE in workload.env:  # the address would override it
+        return {}
+    if addresses[workload.node].startswith("["):  # python-consul rejects IPv6 addresses
+        return {}
+    return {"CONSUL_HTTP_ADDR": addresses[workload.node]}
 
 
 def teardown_steps(workloads: Sequence[Workload]) -> list[dict[str, str]]:

@@ -1,0 +1,143 @@
+"""Projects that were moved or copied. Their record still names the old file, which leads to the old data."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from cli.api.local_file import stored_nodes
+from cli.api.other_clusters import pid_file_of
+from cli.errors import CliError, UserFacingError
+from cli.local.cluster.layout import Layout
+from cli.local.cluster.processes import Process
+from cli.local.cluster.record import Record
+from node.host.directory import StateDirectory
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+
+
+class IsCopy(CliError):
+    """A directory is a copy, and acting on it would affect the cluster of the original."""
+
+    def __init__(self, layout: Layout, original: Layout) -> None:
+        super().__init__(
+            f"{layout.directory} comes from {original.directory}, and still refers to that cluster's data. "
+            f"To use its own: {layout.command_to_move()}"
+        )
+        self.original = original
+
+
+def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
+    """Raise `IsCopy` if a directory's record leads to the data of the directory that it was copied from."""
+    record = layout.record
+    here = layout.directory.resolve()
+    if record is None or all(node.data_dir.resolve().is_relative_to(here) for node in config.nodes.values()):
+        return
+    for origin in map(Layout, _origins(layout, record, config)):
+        if _is_same(origin.directory, here):
+            continue
+        if (record.directory and origin.record_file.exists()) or _has_copied_data(layout, origin, config):
+            raise IsCopy(layout, origin)
+
+
+def _origins(layout: Layout, record: Record, config: ClusterConfig) -> Iterator[Path]:
+    """Yield the directory in which a record was written. Up to 0.12.0, yield those in which it may have been."""
+    if record.directory:
+        yield Path(record.directory)
+        return
+    for node in config.nodes.values():
+        if (process := Process.using(node.data_dir)) and (pid_file := pid_file_of(process.pid)):
+            yield pid_file.parents[1]
+    yield layout.config.parent.resolve() / layout.directory.resolve().name
+
+
+def _has_copied_data(layout: Layout, origin: Layout, config: ClusterConfig) -> bool:
+    """Whether a node's data exists a second time, where a copy of the origin's project has it."""
+    for node in config.nodes.values():
+        relative = os.path.relpath(node.data_dir.resolve(), origin.directory)
+        twin = layout.directory.resolve() / relative
+        if not _is_same(twin, node.data_dir) and _last_file(twin) == layout.config.resolve():
+            return True
+    return False
+
+
+def _last_file(data_dir: Path) -> Path | None:
+    """Return the ``cluster.toml`` with which a node has last run."""
+    with suppress(OSError):
+        return Path(os.fsdecode(StateDirectory(data_dir).cluster_file.read_bytes())).resolve()
+    return None
+
+
+def _is_same(first: Path, second: Path) -> bool:
+    with suppress(OSError):
+        return first.samefile(second)
+    return False
+
+
+def _is_copy(layout: Layout) -> bool:
+    try:
+        require_no_copy(layout, layout.usable().load())
+    except UserFacingError as error:
+        return isinstance(error, IsCopy)
+    return False
+
+
+def has_moved(layout: Layout, file: Path, config: ClusterConfig) -> bool:
+    """Whether a file is the recorded one after a move or in a copy: it has the same name, and the nodes' data."""
+    record = layout.record
+    if record is None or file.name != layout.config.name:
+        return False
+    if file.resolve() == layout.config.resolve():
+        return _is_copy(layout)  # only the cluster's directory was copied
+    data_dirs = [node.data_dir for name, node in config.nodes.items() if name in layout.started_nodes]
+    if (layout.started_nodes and not data_dirs) or not set(data_dirs) <= set(stored_nodes(config)):
+        return False
+    if (record.directory and not _is_same(Path(record.directory), layout.directory)) or _is_copy(layout):
+        return True
+    is_other_project = any(_last_file(data_dir) == file.resolve() for data_dir in data_dirs)
+    return not (layout.config.exists() or is_other_project)
+
+
+def require_stopped(layout: Layout, config: ClusterConfig) -> None:
+    """Raise UserFacingError if a moved cluster still runs with its old paths, or a copy's original uses its data."""
+    if layout.is_running():
+        raise CliError(
+            f"the project was moved while its cluster ran. First: lictor cluster down{layout.dir_argument}"
+        )
+    for node in config.nodes.values():
+        if (process := Process.using(node.data_dir)) and (pid_file := pid_file_of(process.pid)):
+            owner = Layout(pid_file.parents[1])
+            raise CliError(
+                f"the cluster in {owner.directory} uses {node.data_dir}. "
+                f"First: lictor cluster down{owner.dir_argument}"
+            )
+
+
+def moved_record(record: Record, file: Path) -> Record:
+    """Return a record with the new place of its file, and of the services' directories that have moved with it."""
+    old_root = Path(os.path.normpath(record.config))
+    new_root = Path(os.path.abspath(file))
+    while old_root.name and old_root.name == new_root.name:
+        old_root = old_root.parent
+        new_root = new_root.parent
+
+    def moved(directory: str) -> str:
+        old = Path(os.path.normpath(directory))
+        if old.is_relative_to(old_root) and (new := new_root / old.relative_to(old_root)).is_dir():
+            return str(new)
+        return directory
+
+    added = record.placement.added_services.items()
+    services = {name: table | {"directory": moved(table["directory"])} for name, table in added}
+    return replace(
+        record,
+        config=str(file.absolute()),
+        workloads=tuple(replace(workload, directory=moved(workload.directory)) for workload in record.workloads),
+        placement=replace(record.placement, added_services=services),
+    )
