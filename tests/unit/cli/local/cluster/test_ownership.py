@@ -166,3 +166,10 @@ def test_the_advice_to_start_a_host_names_its_directory(capsys):
     write_plan(Layout(Path("my copy")), Plan(1, 0, cluster_offset(1, 0)))
     assert main(["cluster", "kill", "-dir", "my copy", "-host", "server-1"]) == 1
     assert "lictor cluster start -host server-1 -dir 'my copy'" in capsys.readouterr().err
+
+
+def test_the_logs_of_a_failed_chaos_run_omit_the_saved_file_with_the_apps_variables():
+    layout = Layout(Path("scratch"))
+    create(layout.saved_config, layout.log("server-1"))
+    _save_artifacts(layout.directory, Path("out"))
+    assert [path.name for path in Path("out").rglob("*") if path.is_file()] == ["server-1.log"]

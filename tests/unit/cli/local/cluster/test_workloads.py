@@ -12,7 +12,7 @@ from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.user_config import adopt
-from cli.local.cluster.workloads import teardown_steps, workloads_of
+from cli.local.cluster.workloads import agent_variables, teardown_steps, workloads_of
 from node.config.file import load_config, parse_config
 from node.errors import ConfigErrors
 from node.security.tls.certificates import create_first_pki
@@ -151,3 +151,20 @@ meta = {{ number = "{{replica}}" }}
     assert "services.db: {replica} is not replaced in command, env.DATA" in warning
     assert "{meta.number}" in warning
     assert workloads_of(load_config(file))[0].env == {"DATA": "store-{replica}", "OWN": "1"}
+
+
+@pytest.mark.parametrize(
+    ("plan", "table", "address"),
+    [
+        (Plan(1, 2, 1000), "", "127.0.0.1:9510"),
+        (Plan(1, 2), "", None),
+        (Plan(1, 2, 1000, ipv6=True), "", None),
+        (Plan(1, 2, 1000), "transparent = true", None),
+        (Plan(1, 2, 1000), 'env = { LICTOR_CLUSTER_DIR = "other" }', None),
+    ],
+)
+def test_an_app_gets_its_agents_address_only_where_it_needs_it(plan, table, address):
+    text = f'{plan.toml()}[services.api]\ncommand = "serve"\nnode = "client-2"\n{table}'
+    config = parse_config(text, Path("/srv/cluster.toml"))
+    (workload,) = workloads_of(config)
+    assert agent_variables(workload, config) == ({"CONSUL_HTTP_ADDR": address} if address else {})
