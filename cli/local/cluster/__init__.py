@@ -6,6 +6,7 @@ DIR/tls/            node certificates
 DIR/data/NODE/      a node's journal, snapshots, registrations
 DIR/logs/NODE.log   its output
 DIR/run/NODE.pid    its pid and start time
+DIR/run/last-config the configuration as of the last start
 
 A cluster that is started from the user's own file has ``DIR/cluster.json`` instead, which names that file and records
 how the cluster differs from it. Its services and gateways have logs and pid files like the nodes.
