@@ -31,8 +31,9 @@ def systemctl_output(*words: str) -> str:
         return ""
 
 
-def has_exited(unit: str) -> bool:
-    """Whether a unit is down, and systemd is not about to start or restart it."""
+def has_exited(service: str) -> bool:
+    """Whether a service is down, and systemd is not about to start or restart it."""
+    unit = f"{service.removesuffix('.service')}.service"  # list-jobs matches only whole names
     if systemctl_output("list-jobs", "--no-legend", "--", unit):  # first, because a job that ends leaves it active
         return False
     state = run_systemctl("is-active", "--", unit)

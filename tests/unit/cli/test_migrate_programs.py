@@ -48,7 +48,7 @@ def test_a_retry_does_not_reach_the_agent_that_has_taken_the_port(asked: Side) -
 def units_in(state: str, jobs: str, monkeypatch: pytest.MonkeyPatch) -> ClientUnits:
     def run(verb: str, *words: str) -> subprocess.CompletedProcess[str]:
         if verb == "list-jobs":
-            return subprocess.CompletedProcess(words, 0, jobs)
+            return subprocess.CompletedProcess(words, 0, jobs if words[-1] in jobs.split() else "")
         return subprocess.CompletedProcess(words, 0 if state == "active" else 3, f"{state}\n")
 
     monkeypatch.setattr(systemctl, "run_systemctl", run)
@@ -80,11 +80,11 @@ def test_the_wait_ends_at_once_if_the_agent_has_exited(
 
 @pytest.mark.parametrize(
     ("state", "jobs"),
-    [("active", ""), ("activating", ""), ("deactivating", ""), ("failed", "7 consul.service restart waiting")],
+    [("active", ""), ("activating", ""), ("deactivating", ""), ("failed", "7 lictor-agent.service start waiting")],
 )
 def test_the_wait_continues_while_systemd_may_start_the_agent(
     state: str, jobs: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     obstacle, errors = responding_after(2)
-    wait_for_agent(units_in(state, jobs, monkeypatch), Side.CONSUL, obstacle, PATIENCE_S)
+    wait_for_agent(units_in(state, jobs, monkeypatch), Side.LICTOR, obstacle, PATIENCE_S)
     assert errors == []
