@@ -72,6 +72,7 @@ SEARCH = (
     Part("new-api-seeds", command=f'{_API} --seeds 300 --start "$(date +%s)"'),
     Part("new-proxy-seeds", command=f"{_PROXIES} --seeds 100"),
     Part("new-release-seeds", command=f"{_PROXIES} --release beside --seeds 40"),
+    Part("repetitions", command='python -m tests.tiers.repeat --minutes 20 --failures "$FAILURES"'),
     Part("mutants", command="bash .ci/mutants.sh"),
     Part("quick-busy", command="bash .ci/busy.sh"),
     Part("newest-python", command="bash .ci/newest-python.sh"),
