@@ -53,6 +53,15 @@ async def test_an_overlong_secret_is_refused_even_if_it_is_stored() -> None:
             await resolve(overlong)
 
 
+def test_setting_unchanged_agent_tokens_needs_no_room_on_the_disk(tmp_path, monkeypatch) -> None:
+    own = AgentTokens(tmp_path / "tokens.json")
+    for _ in range(2):
+        own.set("default", "one")
+        own.set("dns", "two")
+        monkeypatch.setattr("node.host.files.write_private", Mock(side_effect=OSError("the disk is full")))
+    assert (own.secret_for("default"), own.secret_for("dns")) == ("one", "two")
+
+
 def test_an_unreadable_expiry_has_passed() -> None:
     times = ("", "1970-01-01T00:01:00Z", "2999-01-01T00:00:00", "soon")
     assert [principal_of(Grants("id", text), DENY).expires_at for text in times] == [None, 60, 0, 0]
