@@ -160,10 +160,14 @@ class Faults:
 
     def slow_down(self, description: str, server: str, flags: dict[str, str]) -> Fault:
         """Run ``lictor cluster slow``. Undoing it leaves the server's other slow faults in effect."""
+
+        def repair() -> None:
+            self._set_slowness(server, [item for item in self._slowness[server] if item is not flags])
+            if not any(self._slowness.values()):  # another slow server may keep the cluster from settling
+                self.cluster("wait")
+
         return self.inject(
-            description,
-            lambda: self._set_slowness(server, [*self._slowness.get(server, ()), flags]),
-            lambda: self._set_slowness(server, [item for item in self._slowness[server] if item is not flags]),
+            description, lambda: self._set_slowness(server, [*self._slowness.get(server, ()), flags]), repair
         )
 
     def _set_slowness(self, server: str, faults: list[dict[str, str]]) -> None:
@@ -176,7 +180,8 @@ class Faults:
     def heal(self) -> None:
         """Undo every fault. The nodes come first, because the rest needs a quorum."""
         self._keep_evidence()
-        for server in [name for name, faults in self._slowness.items() if faults]:
+        slow_servers = [name for name, faults in self._slowness.items() if faults]
+        for server in slow_servers:
             self._set_slowness(server, [])
         down = [row for row in self.program.status() if row["state"] != "running"]
         if nodes := [row["name"] for row in down if "raft" in row]:
@@ -185,7 +190,7 @@ class Faults:
         self.cluster("heal")
         if down:
             self.revive()
-        elif self.isolated_nodes:
+        elif self.isolated_nodes or slow_servers:
             self.cluster("wait")
         self.isolated_nodes = []
         self._repairs.clear()
