@@ -111,7 +111,7 @@ class Run:
             self.start_instance(name)
 
     def wait_well(self) -> None:
-        """Wait until all agents know a leader, one server may be lost again, and the caller's agent has both
+        """Wait until all agents are ready, one server may be lost again, and the caller's agent has both
         instances at their present addresses."""
         self.cluster.wait_ready()
         wait_until(lambda: '"FailureTolerance":1' in self.cluster.get(CALLER, "/v1/operator/autopilot/health"))

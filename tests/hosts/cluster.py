@@ -102,9 +102,9 @@ class HostCluster:
         return host
 
     def wait_ready(self, *names: str) -> None:
-        """Wait until the agents of these hosts, or of all, know a leader."""
+        """Wait until the agents of these hosts, or of all, are ready."""
         for name in names or self.hosts:
-            wait_until(lambda name=name: ":" in self.get(name, "/v1/status/leader"))
+            wait_until(self.hosts[name].agent_is_ready, explain=partial(self.get, name, "/v1/status/ready"))
 
     def addresses(self, name: str, service: str) -> dict[str, str]:
         """Return the passing instances of a service as a host's agent knows them: their addresses by node."""

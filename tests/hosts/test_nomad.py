@@ -398,7 +398,7 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
         with (here / "log").open("w") as log:
             options: dict[str, Any] = {"env": shell, "cwd": here, "stdout": log, "stderr": log}
             host.start(*LICTOR, "agent", "-dev", "-config-file", "acl.hcl", **options)
-            wait_until(lambda: bool(asked(host, "/v1/status/leader")))
+            wait_until(host.agent_is_ready)
             host.start(*OWN_PROCESSES, *OWN_NETWORKS, NOMAD, "agent", "-config", "nomad.hcl", **options)
             wait_until(lambda: " ready" in nomad("node", "status", check=False))
             nomad("setup", "consul", "-y", "-jwks-url", f"{shell['NOMAD_ADDR']}/.well-known/jwks.json")

@@ -117,7 +117,7 @@ def mesh() -> Iterator[PermissiveHost]:
             mesh.host.start(
                 *LICTOR, "agent", "-dev", "-bind", mesh.host.address, env=environment(), stdout=log, stderr=log
             )
-        wait_until(lambda: len(mesh.api("status/leader")) > 5)
+        wait_until(mesh.host.agent_is_ready)
         yield mesh
         print((mesh.host.directory / "log").read_text()[-8000:])
 

@@ -30,7 +30,6 @@ from tests.support.trust.joining import QUICK
 
 
 async def token_of(server: ServerNode, **params: Any) -> str:
-    await eventually(lambda: server.certificates.ca() is not None)
     found = await server.backend.operator("join.token", params)
     return str(found["Token"])
 

@@ -16,9 +16,9 @@ from node.errors import PkiError
 from node.security.tls import certificates as pki
 from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
-from tests.support.nodes.in_process import whole_node
+from tests.support.nodes.in_process import until_ready, whole_node
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S, eventually
+from tests.support.promises import PATIENCE_S
 
 SECRET = "0123456789abcdef0123456789abcdef"
 
@@ -37,8 +37,7 @@ async def test_requests_need_a_token_with_the_required_permission(tmp_path: Path
     node = whole_node(config, "server-1")
     await node.start()
     try:
-        assert node.member is not None
-        await eventually(lambda: bool(node.member.nodes.store.nodes.rows))
+        await until_ready(node)
         base = f"http://127.0.0.1:{http}"
         async with aiohttp.ClientSession() as session:
 

@@ -16,7 +16,7 @@ from node.security.tls.contexts import TlsFiles
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 from tests.support.nodes.cluster_steps import config_of
-from tests.support.nodes.in_process import whole_node
+from tests.support.nodes.in_process import until_ready, whole_node
 from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
@@ -40,10 +40,9 @@ async def test_a_server_and_a_client_start_and_stop(tmp_path: Path) -> None:
     for node in nodes:
         await node.start()
     try:
-        async with asyncio.timeout(PATIENCE_S):
-            for node in nodes:
-                while await leader_of(node.node.http_port) != config.node("server-1").rpc_endpoint:  # noqa: ASYNC110
-                    await asyncio.sleep(0.05)
+        await until_ready(*nodes)
+        for node in nodes:
+            assert await leader_of(node.node.http_port) == config.node("server-1").rpc_endpoint
     finally:
         for node in reversed(nodes):
             await node.stop()

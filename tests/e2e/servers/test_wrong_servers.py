@@ -17,7 +17,6 @@ from node.server.lineage import recoveries
 from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.model.proxy.sidecar_headers import LINEAGE_HEADER
 from tests.support.nodes.federation import Datacenter, Federation, federation
-from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
 from tests.support.promises import eventually
 
@@ -100,7 +99,7 @@ async def test_a_host_refuses_empty_servers_until_they_take_it(dc, capsys):
     await deny(dc)
     await wipe(dc)
     await dc.stop(CLIENT)
-    await dc.start(CLIENT)
+    await dc.launch(CLIENT)
     for node, code in zip((SERVER, CLIENT), REFUSED_CODES, strict=True):
         problem = await until_finding(dc, node, code)
         assert CLIENT in problem["Text"]
@@ -173,11 +172,6 @@ async def recover_first_of_three(dc):
     await asyncio.to_thread(force_members, dc.config, dc.config.node(SERVER), parse_peers(SERVER, dc.config))
 
 
-async def start_old_servers(dc, *names):
-    dc.nodes |= {name: whole_node(dc.config, name) for name in names}
-    await asyncio.gather(*(dc.nodes[name].start() for name in names))
-
-
 async def test_a_host_does_not_return_to_an_abandoned_majority(tmp_path, monkeypatch):
     monkeypatch.setattr(recoveries, "WATCH_INTERVAL_S", 1.0)
     async with federation(tmp_path, datacenters=1, servers=3, clients=1) as made:
@@ -185,7 +179,7 @@ async def test_a_host_does_not_return_to_an_abandoned_majority(tmp_path, monkeyp
         await recover_first_of_three(dc)
         await dc.start(SERVER)
         await follows(dc)
-        await start_old_servers(dc, "server-2", "server-3")
+        await dc.launch("server-2", "server-3")
         await eventually(lambda: dc.servers[SERVER].core.recoveries.second_leader)
         await until_finding(dc, SERVER, "two-leaders")
         await dc.stop(SERVER)
@@ -200,7 +194,7 @@ async def test_a_host_leaves_an_old_server_without_a_leader_for_the_recovered_on
     async with federation(tmp_path, datacenters=1, servers=3, clients=1) as made:
         dc = made["dc1"]
         await recover_first_of_three(dc)
-        await start_old_servers(dc, "server-2")
+        await dc.launch("server-2")
         await eventually(lambda: link(dc).server == "server-2")
         await dc.start(SERVER)
         await follows(dc)

@@ -13,7 +13,7 @@ import pytest
 
 from cli.api.client import Api
 from tests.support.envoy.sidecars import call, echo
-from tests.support.nodes.dev_agent import LICTOR, answers
+from tests.support.nodes.dev_agent import LICTOR, is_ready
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
@@ -55,7 +55,7 @@ def test_agents_and_sidecars_survive_unwritable_output(tmp_path: Path) -> None:
         full = os.open("/dev/full", os.O_WRONLY)
         ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
         agent = start(full, "agent", "-dev", "-hcl", ports, "-log-file", str(log), "-log-rotate-bytes", "2000")
-        wait_until(lambda: answers(address))
+        wait_until(lambda: is_ready(address))
 
         port = ending.enter_context(echo())
         connect = ("connect", "-http-addr", address, "-service-id")

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.cluster import make_config
-from tests.support.nodes.dev_agent import answers
+from tests.support.nodes.dev_agent import is_ready
 from tests.support.nodes.released import (
     RELEASES,
     ROOT,
@@ -91,7 +91,7 @@ def test_calls_continue_and_the_missed_denial_is_enforced(
 
     def start(tree: Path) -> None:
         running["server"] = Agent(tree, config.path, "server-1")
-        wait_until(lambda: answers(f"127.0.0.1:{http_port}"))
+        wait_until(lambda: is_ready(f"127.0.0.1:{http_port}"))
 
     with agents() as running, ExitStack() as stack:
         start(released(release))

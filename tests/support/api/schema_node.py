@@ -8,7 +8,7 @@ from pathlib import Path
 
 from node.config.file import load_config
 from node.security.tls import certificates as pki
-from tests.support.nodes.in_process import whole_node
+from tests.support.nodes.in_process import until_ready, whole_node
 from tests.support.ports import free_ports
 
 TIMEOUT_S = 60.0
@@ -48,6 +48,7 @@ class Node:
     async def _run(self) -> None:
         self._loop = asyncio.get_running_loop()
         await self._process.start()
+        await until_ready(self._process)
         self._ready.set()
         await self._over.wait()
         await self._process.stop()

@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import http.server
 import itertools
-import json
 import threading
 import time
+import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Iterator
@@ -61,25 +61,25 @@ def serve(directory: Path, token: str = "") -> Iterator[int]:
 
     thread = threading.Thread(target=loop.run_until_complete, args=(run(),), daemon=True)
     thread.start()
-    # A new cluster has its first rows when a leader has been elected: the server, or two tokens.
-    path, rows = ("acl/tokens", 2) if token else ("health/service/consul", 1)
-    request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/{path}", headers={"X-Consul-Token": token})
     until = time.monotonic() + START_S
-    while _rows(request) < rows:
+    while not _is_ready(port):
         assert thread.is_alive(), "the server has ended"
-        assert time.monotonic() < until, "the server does not answer"
+        assert time.monotonic() < until, "the server is not ready"
         time.sleep(0.02)
     yield port
     loop.call_soon_threadsafe(over.set)
     thread.join(START_S)
 
 
-def _rows(request: urllib.request.Request) -> int:
+def _is_ready(port: int) -> bool:
     try:
-        with urllib.request.urlopen(request, timeout=5) as answer:
-            return len(json.loads(answer.read()))
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/status/ready", timeout=5):
+            return True
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
     except OSError:
-        return 0
+        return False
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -8,7 +8,10 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from cli.api.client import Api
 from cli.commands.demo.stage import is_listening
+from cli.errors import UserFacingError
+from node.api.client.liveness import pending_step
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
 from tests.support.nodes.teardown import ask_to_stop
 from tests.support.ports import free_ports
@@ -54,6 +57,17 @@ def answers(address: str, program: Sequence[str] = LICTOR) -> bool:
     return done.returncode == 0
 
 
+def is_ready(address: str) -> bool:
+    """Whether an agent is ready. For one that cannot tell, such as an older release, a leader suffices."""
+    if not is_listening(int(address.rpartition(":")[2])):
+        return False
+    try:
+        step = pending_step(Api(address, wait_s=0.0))
+    except UserFacingError:
+        return False
+    return answers(address) if step is None else not step
+
+
 @contextlib.contextmanager
 def dev_agent(directory: Path, *flags: str, program: Sequence[str] = LICTOR) -> Iterator[str]:
     """Run ``lictor agent -dev``; yield its address."""
@@ -61,5 +75,5 @@ def dev_agent(directory: Path, *flags: str, program: Sequence[str] = LICTOR) -> 
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"
     with AgentProcess(log, "-dev", "-hcl", ports, *flags, program=program):
-        wait_until(lambda: answers(f"127.0.0.1:{http}"), explain=log.read_text)
+        wait_until(lambda: is_ready(f"127.0.0.1:{http}"), explain=log.read_text)
         yield f"127.0.0.1:{http}"

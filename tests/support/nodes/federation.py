@@ -28,10 +28,10 @@ from node.host.files import write_private
 from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
 from node.server.node import ServerNode
-from tests.support.nodes.in_process import leader_among, whole_node
+from tests.support.nodes.in_process import leader_among, until_ready, whole_node
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S, eventually
+from tests.support.promises import PATIENCE_S
 
 
 @dataclass
@@ -58,13 +58,16 @@ class Datacenter:
         self.nodes: dict[str, NodeProcess] = {}
 
     async def start(self, *names: str) -> None:
-        """Start these nodes, or all, and wait for a leader. After a start of all, it lists each server."""
+        """Start these nodes, or all, and wait until they are ready."""
+        await until_ready(*await self.launch(*names))
+        await self.leader()
+
+    async def launch(self, *names: str) -> list[NodeProcess]:
+        """Start nodes that may never be ready, and return them."""
         processes = {name: whole_node(self.config, name) for name in names or self.config.nodes}
         self.nodes |= processes
         await asyncio.gather(*(process.start() for process in processes.values()))
-        leader = await self.leader()
-        if not names and len(self.servers) > 1:  # a test could stop one before it has registered itself
-            await eventually(lambda: all(name in leader.nodes.store.nodes.rows for name in self.servers))
+        return list(processes.values())
 
     async def stop(self, *names: str) -> None:
         """Stop these nodes, or all."""

@@ -17,12 +17,19 @@ def whole_node(config: ClusterConfig, name: str, on_stop: Callable[[str], None] 
     return NodeProcess(config, config.node(name), on_stop=on_stop)
 
 
+async def until_ready(*nodes: NodeProcess) -> None:
+    """Wait until these nodes, which have started, are ready."""
+    for node in nodes:
+        await eventually(node.pending_step, equals="", what=f"the pending step of {node.node.name}")
+
+
 @asynccontextmanager
 async def running_node(config: ClusterConfig, name: str) -> AsyncIterator[NodeProcess]:
-    """Run a whole node until the block exits."""
+    """Run a whole node until the block exits. The block begins once the node is ready."""
     node = whole_node(config, name)
     await node.start()
     try:
+        await until_ready(node)
         yield node
     finally:
         await node.stop()

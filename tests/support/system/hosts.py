@@ -165,6 +165,10 @@ class Host(Space):
             except (OSError, http.client.HTTPException):
                 return 0, ""
 
+    def agent_is_ready(self) -> bool:
+        """Whether this host's agent is ready."""
+        return self.ask_agent("/v1/status/ready")[0] == 200
+
     def change_address(self) -> str:
         """Switch to a new address, as with a new DHCP lease, and return it."""
         length = PREFIX_LENGTHS[self.network.prefix]

@@ -1,0 +1,105 @@
+"""What holds at the instant at which a local command or a fault returns. No test waits after that."""
+
+import pytest
+
+from cli.api.client import Api
+from cli.local.cluster import supervisor
+from cli.local.cluster.layout import Layout
+from pytest_lictor import Mesh
+from tests.support.promises import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+def api_of(node):
+    return Api(str(node.api), wait_s=0.0)
+
+
+def voters(node):
+    return {row["Node"] for row in api_of(node).raft.configuration().fetch()["Servers"] if row["Voter"]}
+
+
+def await_failed(mesh, node):
+    leader = api_of(mesh.leader)
+    wait_until(lambda: node.name in {check["Node"] for check in leader.health.checks("critical").fetch()})
+
+
+def leave(mesh, stabilization):
+    """Let a follower leave, so that it returns without a vote for this long."""
+    leader = mesh.leader
+    follower = mesh.followers[0]
+    leader.run(f"operator autopilot set-config -server-stabilization-time {stabilization}")
+    follower.run("leave")
+    wait_until(lambda: not follower.is_running)
+    assert follower.name not in voters(leader)
+    return leader, follower
+
+
+def test_a_new_cluster_is_complete(tmp_path):
+    with Mesh(tmp_path, servers=3, clients=0) as mesh:
+        for server in mesh.servers:
+            api = api_of(server)
+            assert api.raft.health().fetch()["FailureTolerance"] == 1
+            assert len(api.get("/v1/health/service/consul?passing").json()) == 3
+            assert api.get("/v1/connect/ca/roots").json()["Roots"]
+            assert api.sessions.create({})["ID"]
+        mesh.run("tls ca rotate")
+
+
+@pytest.mark.parametrize("fault", ["partition", "pause", "kill"])
+@pytest.mark.mesh(servers=1, clients=1)
+def test_a_node_is_alive_when_its_fault_has_ended(mesh, fault):
+    (client,) = mesh.clients
+    with getattr(client, fault)():
+        await_failed(mesh, client)
+        mesh.wait()  # it ignores a node that is down or cut off
+    assert api_of(client).sessions.create({})["ID"]
+
+
+@pytest.mark.mesh(servers=3, clients=0)
+def test_a_returning_server_votes_when_its_start_returns(mesh):
+    leader, follower = leave(mesh, "3s")
+    assert f"{follower} is ready" in mesh.run(f"cluster start {follower}").stdout
+    assert follower.name in voters(leader)
+    leader.kill()
+    follower.run("kv put color blue")
+
+
+@pytest.mark.mesh(servers=3, clients=0)
+def test_a_deliberate_non_voter_holds_up_no_command_for_long(mesh, monkeypatch):
+    leader, follower = leave(mesh, "10m")
+    monkeypatch.setattr(supervisor, "READY_GRACE_S", 1.0)
+    mesh.run(f"cluster start -no-wait {follower}")
+    cluster = supervisor.Supervisor(Layout(mesh.directory).discovered())
+    wait_until(lambda: cluster.pending_step(follower.name), equals="it is not a voter yet")
+    lines = []
+    cluster.wait_ready([follower.name], lines.append)
+    assert "has started, but it is not a voter yet" in lines[0]
+    mesh.wait()
+    assert follower.name not in voters(leader)
+
+
+@pytest.mark.mesh(servers=3, clients=1)
+def test_beside_a_partition_only_a_connected_node_has_to_be_ready(mesh):
+    (client,) = mesh.clients
+    follower = mesh.followers[0]
+    follower.partition()
+    client.kill()
+    follower.kill()
+    await_failed(mesh, client)
+    output = mesh.run(f"cluster start {follower} {client}").stdout
+    assert api_of(client).sessions.create({})["ID"]
+    assert f"{client} is ready" in output
+    assert f"{follower} has started (" in output
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+@pytest.mark.mesh(servers=3, clients=0)
+def test_a_teardown_waits_for_no_successor_of_a_killed_leader(mesh, has_new_leader):
+    old = mesh.leader
+    old.kill()
+    if has_new_leader:
+        assert mesh.leader is not old
+    mesh.close()
+    for server in mesh.servers:
+        assert "no server took over" not in server.logs()

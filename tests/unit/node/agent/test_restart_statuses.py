@@ -1,0 +1,73 @@
+"""An agent loads its files at each start. That changes no check's status, and ends no sidecar's grace period."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
+
+import pytest
+
+from node.agent.agent import LocalAgent
+from node.processes.startup.configured import ConfiguredAgent
+from raftstate.model.rows.catalog import Check
+from tests.support.api.http_api import SigningBackend, TestCa, options, serving
+from tests.support.api.sidecar_stream import open_stream
+from tests.support.consul.agent_files import agent_of
+from tests.support.promises import eventually
+
+ENDLESS = {"id": "probe", "args": [sys.executable, "-c", "import time; time.sleep(600)"], "interval": "10m"}
+WEB = {"name": "web", "port": 80, "check": ENDLESS | {"timeout": "10m"}, "connect": {"sidecar_service": {}}}
+FILES = agent_of({"service": WEB, "enable_local_script_checks": True}, dev=True)
+SIDECAR = "web-sidecar-proxy"
+STREAM_CHECK = f"service:{SIDECAR}"
+PROXY = {"DestinationServiceName": "web", "DestinationServiceID": "web"}
+REGISTRATION = {"Name": SIDECAR, "Kind": "connect-proxy", "Port": 21000, "Proxy": PROXY}
+
+
+async def listed(backend):
+    checks = (await backend.query("health.node", {"node": "n1"})).decode(list[Check])
+    return {check.check_id: check.status for check in checks if check.service_id}
+
+
+@asynccontextmanager
+async def restarted(directory, backend, **changes):
+    agent = LocalAgent(backend, options(directory, enable_script_checks=True, **changes), None, membership=None)
+    configured = ConfiguredAgent(agent, backend, None)
+    await agent.start(lambda: configured.apply(FILES))
+    try:
+        yield agent
+    finally:
+        await configured.close()
+        await agent.stop()
+
+
+@pytest.mark.parametrize("sidecar_status", ["passing", "critical"])
+async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status):
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    before = {"probe": "passing", STREAM_CHECK: sidecar_status, f"{STREAM_CHECK}:alias": "passing"}
+    async with serving(tmp_path, backend=backend) as node:
+        configured = ConfiguredAgent(node.agent, backend, None)
+        await configured.apply(FILES)
+        node.agent.local.set_result("probe", "passing", "", 0.0)
+        stream = await open_stream(node, SIDECAR, REGISTRATION)
+        await stream.until(lambda known: known.get("Leaf"))
+        if sidecar_status == "critical":
+            stream.response.close()
+        await eventually(lambda: listed(backend), equals=before)
+        await configured.close()
+
+    writes = Mock(wraps=backend.apply)
+    monkeypatch.setattr(backend, "apply", writes)
+    async with restarted(tmp_path, backend, sidecar_grace_s=600) as agent:
+        assert agent.streams.health.in_grace(SIDECAR)
+        await eventually(lambda: agent.local.checks["probe"].row.status, equals="passing")
+        await eventually(lambda: agent.sync.pending, equals=0)
+        assert await listed(backend) == before
+    written = [check for call in writes.call_args_list for check in getattr(call.args[0], "checks", ())]
+    assert [check for check in written if check.status != before.get(check.check_id, check.status)] == []
+
+    async with restarted(tmp_path, backend, sidecar_grace_s=1):
+        await eventually(lambda: listed(backend), equals=before | {STREAM_CHECK: "critical"})
+    await backend.close()
