@@ -66,7 +66,7 @@ def test_a_returning_server_votes_when_its_start_returns(mesh):
 
 
 @pytest.mark.mesh(servers=3, clients=0)
-def test_a_deliberate_non_voter_holds_up_no_command_for_long(mesh, monkeypatch):
+def test_a_deliberate_non_voter_holds_up_no_command_for_long(mesh, monkeypatch, capsys):
     leader, follower = leave(mesh, "10m")
     monkeypatch.setattr(supervisor, "READY_GRACE_S", 1.0)
     mesh.run(f"cluster start -no-wait {follower}")
@@ -74,7 +74,8 @@ def test_a_deliberate_non_voter_holds_up_no_command_for_long(mesh, monkeypatch):
     wait_until(lambda: cluster.pending_step(follower.name), equals="it is not a voter yet")
     lines = []
     cluster.wait_ready([follower.name], lines.append)
-    assert "has started, but it is not a voter yet" in lines[0]
+    assert lines[0].startswith(f"{follower} has started")
+    assert f"{follower} is not ready yet: it is not a voter yet" in capsys.readouterr().err
     mesh.wait()
     assert follower.name not in voters(leader)
 
