@@ -99,7 +99,7 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
         reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
     is_new = not os.path.exists(data_dir.lock_file)
-    data_dir.open()
+    data_dir.open(may_be_full=not (is_new or node.is_server))
     if config.is_local and os.path.isfile(config.path):
         files = StateDirectory(node.data_dir)
         with suppress(OSError):  # the node can run without them

@@ -45,8 +45,11 @@ class DataDir:
         self.path = path
         self._lock = -1
 
-    def open(self) -> None:
-        """Create the directory if needed, lock it, and write the pid file. Raises DataDirBusy."""
+    def open(self, *, may_be_full: bool = False) -> None:
+        """Create the directory if needed, lock it, and write the pid file. Raises DataDirBusy.
+
+        If the disk ``may_be_full``, the pid file is optional.
+        """
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._lock = os.open(self.lock_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -64,6 +67,9 @@ class DataDir:
         try:
             self.pid_file.write_text(f"{os.getpid()}\n")
         except OSError as error:
+            if may_be_full:
+                log.warning("%s cannot be written: %s", self.pid_file, error.strerror)
+                return
             self.close()
             raise DataDirBusy(
                 f"data directory {self.path} cannot be written: {error.strerror}; free some space, or choose another"

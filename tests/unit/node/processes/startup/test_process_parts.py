@@ -44,6 +44,9 @@ def test_a_data_directory_on_a_full_disk_is_rejected_with_advice(tmp_path: Path)
     try:
         with pytest.raises(DataDirBusy, match="free some space"):
             directory.open()
+        directory.open(may_be_full=True)  # as a client agent that restarts
+        assert directory.is_locked()
+        directory.close()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     directory.open()  # the lock was given back
