@@ -93,3 +93,13 @@ async def test_a_registration_restarts_the_critical_time_and_a_reload_does_not(t
         await node.put("/v1/agent/check/fail/service:web")
         assert checks["service:web"].critical_since > crashed_at
         await configured.close()
+
+
+async def test_a_check_that_moves_to_another_service_gets_no_old_report_at_a_restart(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        await node.put(REGISTER, {"Name": "web", "Check": {"CheckID": "moved", "TTL": "1h"}})
+        await node.put("/v1/agent/check/pass/moved")
+        await node.put(REGISTER, {"Name": "db", "Check": {"CheckID": "moved", "TTL": "1h"}})
+    async with serving(tmp_path) as node:
+        row = node.agent.local.checks["moved"].row
+        assert (row.service_id, row.status) == ("db", "critical")
