@@ -34,6 +34,7 @@ def _previous_release(name: str, arguments: str) -> Part:
 _E2E_FOLDERS = sorted(path.parent.name for path in Path(__file__).parents[1].glob("e2e/*/__init__.py"))
 _TRANSFERS = "python -m tests.property.transfers"
 _API = 'python -m tests.support.consul.differential --failures "$FAILURES"'
+_LIFE = 'python -m tests.support.consul.life --failures "$FAILURES"'
 _PROXIES = 'python -m tests.support.proxy_comparison --failures "$FAILURES"'
 GATE = (
     Part("build", command="python -m tests.packages", is_background=True),
@@ -70,6 +71,7 @@ SEARCH = (
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
     Part("new-api-seeds", command=f'{_API} --seeds 300 --start "$(date +%s)"'),
+    Part("new-life-seeds", command=f'{_LIFE} --seeds 200 --start "$(date +%s)"'),
     Part("new-proxy-seeds", command=f"{_PROXIES} --seeds 100"),
     Part("new-release-seeds", command=f"{_PROXIES} --release beside --seeds 40"),
     Part("repetitions", command='python -m tests.tiers.repeat --minutes 20 --failures "$FAILURES"'),
