@@ -12,4 +12,6 @@ NOTES: tuple[str, ...] = (
     "Syslog lines start with consul[PID]: or lictor[PID]:.",
     "dns_config.soa.min_ttl takes effect, so resolvers cache negative responses for that long.",
     "A mesh host with a new encrypt and retry_join refuses the other cluster until you delete its tls directory.",
+    "A reload keeps the services, sidecars and checks that the API has registered after a file.",
+    "Each registration through the API restarts DeregisterCriticalServiceAfter.",
 )
