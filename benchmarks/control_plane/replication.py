@@ -21,6 +21,7 @@ import functools
 import itertools
 import json
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -192,7 +193,8 @@ class Lictor:
         return self._pids
 
     def kill(self, member: int) -> None:
-        self._run("cluster", "kill", self.nodes[member])
+        # The outage is timed from when this returns. `lictor cluster kill` would return after a part of it.
+        os.kill(self._pids[member], signal.SIGKILL)
         self.__dict__.pop("_pids", None)
 
     def start(self, member: int) -> None:
