@@ -279,11 +279,7 @@ REPLICATION = [
         [Column(f"lictor {P99}", "Lictor, ms"), _ratio("lictor/etcd", "etcd = 1", P99)],
         [*WRITES, Row("first:64", "First requests of 64 new connections")],
     ),
-    Table(
-        "After `kill -9` of the leader",
-        [Column("lictor", "Lictor", ["etcd"]), Column("etcd", "etcd")],
-        [Row("kill, s", "Time without a write, s")],
-    ),
+    Table("After `kill -9` of the leader", [Column("etcd", "etcd")], [Row("kill, s", "Time without a write, s")]),
 ]
 CONNECTING = {
     "read+new": "Read a key",

@@ -12,6 +12,8 @@ from benchmarks.support.results import Result
 from benchmarks.support.turns import CPU, NO_DIFFERENCE, P99, Ratio
 
 Results = Mapping[str, Result]
+FEW_CALLS = 10
+"""Up to this many failed calls are too few for a ratio."""
 
 
 class Comparison(NamedTuple):
@@ -26,7 +28,9 @@ class Comparison(NamedTuple):
     measure: str = ""
     """For a timed comparison, which has a ratio and its interval. Without it, ``ours`` and ``theirs`` are columns."""
     floor: float = 1e-9
-    """A smaller value counts as this, so that a peer without failed calls has a finite advantage."""
+    """A smaller value counts as this, because a ratio of values near zero means nothing."""
+    unit: str = ""
+    """If it is set, the summary gives the values in it, also beside a ratio."""
     sentence: str = ""
     """Describes it in the summary, if the label is not enough."""
 
@@ -35,6 +39,13 @@ class Comparison(NamedTuple):
         result = published[self.benchmark]
         ours, theirs = (f"{side} {self.measure}".strip() for side in (self.ours, self.theirs))
         return figure(result, self.row, ours), figure(result, self.row, theirs)
+
+    def amounts(self, published: Results) -> tuple[str, str]:
+        """Return Lictor's value and the peer's as text, with their unit."""
+        ours, theirs = self.values(published)
+        if self.unit == "ms" and ours >= 1000:
+            return f"{number(ours / 1000)} s", f"{number(theirs / 1000)} s"
+        return f"{number(ours)} {self.unit}".strip(), f"{number(theirs)} {self.unit}".strip()
 
     def ratio(self, published: Results) -> Ratio:
         """Return the ratio of a timed comparison."""
@@ -57,9 +68,11 @@ class Comparison(NamedTuple):
 _PACKETS = "If a network drops large packets, {ours} of 200 small calls fail with Lictor, and {theirs} with {peer}."
 _FIREWALL = "If a firewall forgets its connections, {ours} of 200 calls fail with Lictor, and {theirs} with {peer}."
 _SHARED = " Lictor's calls share a connection, so they stall together."
-_SIDECAR_START = "A sidecar takes {ratio} times as long to start as the built-in proxy of {peer}."
-_AGENT_START = "A development agent takes {ratio} times as long to start as that of {peer}."
+_AS_LONG = " That is {ratio} times as long."
+_SIDECAR_START = "A sidecar starts in {ours}, and the built-in proxy of {peer} in {theirs}." + _AS_LONG
+_AGENT_START = "A development agent starts in {ours}, and that of {peer} in {theirs}." + _AS_LONG
 _REGISTRATIONS = "With 64 registrations in flight, the slowest 1% take {ratio} times as long as with {peer}."
+_SEPARATE = "20 separate sidecars take {ours} of memory, and the built-in proxies of {peer} take {theirs}."
 _MEMORY = "Memory (PSS) of the sidecars, MiB"
 
 HTTP = Comparison("CPU per HTTP request", "HAProxy", "http_proxy", "pair", "Lictor", "HAProxy", CPU)
@@ -88,17 +101,22 @@ PROXIES = [
                "least-request", floor=1),
     Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
                "lictor", "envoy", floor=1),
-    Comparison("Failed calls of 200 if large packets are dropped", "Envoy", "stalls",
-               "large_packets: failed small calls of 200", "lictor", "envoy", floor=1, sentence=_PACKETS + _SHARED),
+    Comparison("Failed small calls if large packets are dropped", "Envoy", "stalls",
+               "large_packets: failed small calls of 200", "lictor", "envoy", floor=FEW_CALLS,
+               sentence=_PACKETS + _SHARED),
+    Comparison("Failed large calls if large packets are dropped", "Envoy", "stalls",
+               "large_packets: failed large calls of 5", "lictor", "envoy", floor=FEW_CALLS),
     Comparison("Failed calls if a firewall forgets connections", "Envoy", "stalls", "firewall: failed calls of 200",
-               "lictor", "envoy", floor=1, sentence=_FIREWALL + _SHARED),
+               "lictor", "envoy", floor=FEW_CALLS, sentence=_FIREWALL + _SHARED),
     Comparison("Mesh gateways behind a forgetful firewall: failed calls", "Envoy", "stalls",
-               "firewall: failed calls of 200", "lictor-gateways", "envoy", floor=1,
+               "firewall: failed calls of 200", "lictor-gateways", "envoy", floor=FEW_CALLS,
                sentence=_FIREWALL.replace("Lictor", "Lictor's mesh gateways") + _SHARED),
-    Comparison("Memory of 20 sidecars in one process", "Consul", "footprint", _MEMORY, "Lictor, -all", "Consul"),
-    Comparison("Memory of 20 separate sidecars", "Consul", "footprint", _MEMORY, "Lictor, separate", "Consul"),
+    Comparison("Memory of 20 sidecars in one process", "Consul", "footprint", _MEMORY, "Lictor, -all", "Consul",
+               unit="MiB"),
+    Comparison("Memory of 20 separate sidecars", "Consul", "footprint", _MEMORY, "Lictor, separate", "Consul",
+               unit="MiB", sentence=_SEPARATE),
     Comparison("Time to start a sidecar", "Consul", "starts", "Start of one sidecar, ms", "Lictor", "Consul",
-               "ms", sentence=_SIDECAR_START),
+               "ms", unit="ms", sentence=_SIDECAR_START),
 ]
 SERVERS = [
     *SERVER_HEADLINES,
@@ -106,13 +124,12 @@ SERVERS = [
     WRITES._replace(label="99th percentile of first requests", row="first:64", measure=P99),
     WRITES._replace(label="99th percentile of registrations", row="register:64", measure=P99,
                     sentence=_REGISTRATIONS),
-    Comparison("Time without writes after the leader dies", "etcd", "replication", "kill, s", "lictor", "etcd"),
     Comparison("CPU to list 2,000 instances for 50 clients", "Consul", "large_requests", "wide", "Lictor CPU ms",
                "Consul CPU ms"),
     Comparison("Latency beside clients that list 2,000 instances", "Consul", "overload", "wide",
                "Lictor p99 ms, agents", "Consul p99 ms, agents"),
     Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
-               "ms", sentence=_AGENT_START),
+               "ms", unit="ms", sentence=_AGENT_START),
 ]
 # fmt: on
 
@@ -188,11 +205,12 @@ def precision(published: Results) -> str:
 def _proxy_cpu(published: Results) -> Sentence:
     result = published[HTTP.benchmark]
     text = (
-        f"Against two proxies of {_peer(result, HTTP.peer)} with mTLS, two sidecars "
+        f"Against two proxies of {_peer(result, HTTP.peer)} with mTLS and at full load, two sidecars "
         f"{_cpu(HTTP.ratio(published))} for typical HTTP requests. "
         f"For large requests, they {_cpu(LARGE_HTTP.ratio(published))}."
     )
-    return Sentence("Proxies", text, result, ("CPU per HTTP request, with mTLS", _brief(HTTP, published)))
+    row = ("CPU per HTTP request at full load, with mTLS", _brief(HTTP, published))
+    return Sentence("Proxies", text, result, row)
 
 
 def _failover(result: Result) -> Sentence:
@@ -237,7 +255,7 @@ def _scale(result: Result) -> str:
 def _loss(title: str, one: Comparison, published: Results) -> Sentence:
     result = published[one.benchmark]
     peer = _peer(result, one.peer)
-    ours, theirs = map(number, one.values(published))
+    ours, theirs = one.amounts(published)
     text = one.sentence.format(ours=ours, theirs=theirs, peer=peer, ratio=one.text(published))
     row = (one.label, _brief(one, published))
     if text and one.advantage(published) != 1:
@@ -249,13 +267,14 @@ def _loss(title: str, one: Comparison, published: Results) -> Sentence:
 def _brief(one: Comparison, published: Results) -> str:
     """Return a result beside its peer's. A ratio is rounded to two digits."""
     peer = _peer(published[one.benchmark], one.peer)
+    ours, theirs = one.amounts(published)
     if not one.measure:
-        ours, theirs = map(number, one.values(published))
         return f"{ours}, against {theirs} with {peer}"
     ratio = one.ratio(published)
     if not ratio.is_clear:
         return f"about the same as {peer}"
-    return f"{number(float(f'{ratio.value:.2g}'))} times that of {peer}"
+    times = f"{number(float(f'{ratio.value:.2g}'))} times that of {peer}"
+    return f"{ours}, which is {times}" if one.unit else times
 
 
 def _cpu(ratio: Ratio) -> str:

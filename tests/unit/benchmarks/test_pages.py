@@ -94,6 +94,20 @@ def test_the_readme_rounds_the_worst_result() -> None:
     assert last_row.startswith("| The worst result | CPU for a bulk transfer | 900 times that of Envoy")
 
 
+@pytest.mark.parametrize(("failed", "is_ranked"), [(9, False), (200, True)])
+def test_a_few_failed_calls_against_none_are_no_headline(failed: int, is_ranked: bool) -> None:
+    sentences = headlines_with("stalls", {"large_packets: failed small calls of 200": {"lictor": failed, "envoy": 0}})
+    assert any("drops large packets" in sentence for sentence in sentences) == is_ranked
+
+
+@pytest.mark.parametrize(("ours_ms", "shown"), [(900, "900 ms"), (2500, "2.5 s")])
+def test_the_ratio_of_a_start_comes_with_its_time(ours_ms: int, shown: str) -> None:
+    values = {"Lictor ms": ours_ms} | ratio("Lictor/Consul ms", 50)
+    worst = summary.headlines(published_with("starts", {"Start of a `-dev` agent, ms": values}))[-1]
+    assert worst.row[1].startswith(f"{shown}, which is 50 times that of Consul")
+    assert f"starts in {shown}" in worst.text
+
+
 def test_the_summary_has_the_worst_result() -> None:
     sentences = headlines_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 900)})
     assert sentences[-1].startswith("**The worst result.** CPU for a bulk transfer: 900.00 (899.95 to 900.05)")
