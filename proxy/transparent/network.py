@@ -22,8 +22,6 @@ from raftstate.model.proxy.transparent import PLACEHOLDER_V4, PLACEHOLDER_V6
 OUTBOUND_PORT = 15001
 DNS_PORT = 15053
 
-# Addresses for a namespace that has only loopback. Without one, ``getaddrinfo`` with AI_ADDRCONFIG finds nothing. The
-# first is the dummy address of RFC 7600.
 ROUTE_METRIC = 1 << 20
 """High, so that a container's own default route is preferred."""
 
