@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -315,7 +316,8 @@ def test_no_process_outlives_a_killed_pytest(tmp_path):
     os.kill(os.getpid(), 9)
     """
     assert run_pytest(tmp_path, SMALL + steps).returncode == -signal.SIGKILL
-    processes = [Process.read(file) for file in tmp_path.glob("*.pid")]
+    rows = [json.loads(file.read_text()) for file in tmp_path.glob("*.pid")]
+    processes = [Process(row["pid"], row["started"]) for row in rows]
     assert len(processes) == 2
     wait_until(lambda: all(process.state() == DEAD for process in processes))
 
