@@ -42,7 +42,8 @@ def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
     for origin in map(Layout, _origins(layout, record, config)):
         if _is_same(origin.directory, here):
             continue
-        if (record.directory and origin.record_file.exists()) or _has_copied_data(layout, origin, config):
+        has_original = origin.record_file.exists() and (record.directory or _has_copied_file(layout, origin))
+        if has_original or _has_copied_data(layout, origin, config):
             raise IsCopy(layout, origin)
 
 
@@ -57,11 +58,23 @@ def _origins(layout: Layout, record: Record, config: ClusterConfig) -> Iterator[
     yield layout.config.parent.resolve() / layout.directory.resolve().name
 
 
+def _twin(path: Path, layout: Layout, origin: Layout) -> Path:
+    """Return where a copy of the origin's project has one of its paths."""
+    return layout.directory.resolve() / os.path.relpath(path.resolve(), origin.directory)
+
+
+def _has_copied_file(layout: Layout, origin: Layout) -> bool:
+    """Whether the cluster's file exists a second time, with the same content."""
+    twin = _twin(layout.config, layout, origin)
+    with suppress(OSError):
+        return not twin.samefile(layout.config) and twin.read_bytes() == layout.config.read_bytes()
+    return False
+
+
 def _has_copied_data(layout: Layout, origin: Layout, config: ClusterConfig) -> bool:
-    """Whether a node's data exists a second time, where a copy of the origin's project has it."""
+    """Whether a node's data exists a second time."""
     for node in config.nodes.values():
-        relative = os.path.relpath(node.data_dir.resolve(), origin.directory)
-        twin = layout.directory.resolve() / relative
+        twin = _twin(node.data_dir, layout, origin)
         if not _is_same(twin, node.data_dir) and _last_file(twin) == layout.config.resolve():
             return True
     return False

@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from cli.api.local_nodes import process_stat
 from cli.errors import UsageError
@@ -14,6 +15,7 @@ from cli.local.cluster.layout import Layout
 from cli.local.cluster.members import remember
 from cli.local.cluster.moves import IsCopy, require_no_copy
 from cli.local.cluster.processes import Process
+from cli.local.cluster.record import write_record
 from cli.local.cluster.user_config import add_services, adopt
 from node.config.local_cluster import Placement
 from node.config.state_ownership import open_data_dir
@@ -80,6 +82,23 @@ def test_a_link_to_a_project_is_no_copy(tmp_path):
     require_no_copy(link, link.load())
     with pytest.raises(IsCopy):
         require_no_copy(copy, copy.load())
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_a_copy_is_recognized_in_a_record_of_0_12(tmp_path, is_absolute):
+    layout = project(tmp_path / "shop")
+    if is_absolute:
+        layout.config.write_text(f'{layout.config.read_text()}\n[cluster]\ndata_dir = "{tmp_path / "state"}"')
+        shutil.rmtree(layout.directory / "server-1")
+    write_record(layout.record_file, replace(layout.record, directory=""))
+    copy = Layout(shutil.copytree(tmp_path / "shop", tmp_path / "copy") / "lictor-data")
+    require_no_copy(layout, layout.load())
+    with pytest.raises(IsCopy):
+        require_no_copy(copy, copy.load())
+
+    second = Layout(tmp_path / "shop/src/lictor-data")
+    write_record(second.record_file, layout.record)
+    require_no_copy(second, second.load())
 
 
 def test_a_pid_file_names_its_process_after_a_move_but_not_in_a_copy(tmp_path):
