@@ -7,7 +7,8 @@ import json
 import os
 import shutil
 import signal
-from contextlib import suppress
+import socket
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -15,7 +16,10 @@ from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.main import main
 from node.security.tls import certificates
-from tests.support.nodes.agent_process import AgentProcess
+from tests.support.envoy.sidecars import echo, need_envoy
+from tests.support.nodes.agent_process import LICTOR, AgentProcess
+from tests.support.nodes.processes import running
+from tests.support.nodes.released import V0_12, command, released
 from tests.support.nodes.set_up_hosts import set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
@@ -36,14 +40,15 @@ class Agent:
         self.name = name
         self.directory = home / name
         self.log = home / f"{name}.log"
-        self.ports = dict(zip(("http", "server", "serf_lan"), free_ports(3), strict=True))
+        self.ports = dict(zip(("http", "server", "serf_lan", "grpc"), free_ports(4), strict=True))
         self.settings = settings
         self.api = Api(f"127.0.0.1:{self.ports['http']}", wait_s=1.0)
+        self.program = LICTOR
         self.process = None
 
     def start(self, **changes):
         self.stop()
-        self.process = AgentProcess(self.log, "-config-file", str(self.configure(**changes)))
+        self.process = AgentProcess(self.log, "-config-file", str(self.configure(**changes)), program=self.program)
 
     def reload(self, **changes):
         self.configure(**changes)
@@ -84,11 +89,18 @@ class Agent:
         file = self.directory / "tls" / f"{self.name}-lineage.json"
         return json.loads(file.read_text()) if file.exists() else {}
 
-    def refuses(self, server):
-        def codes():
-            return [problem["Code"] for problem in (server.get("/v1/mesh/status") or {}).get("Troubles", ())]
+    def finding(self, code):
+        patient = Api(self.api.address, wait_s=PATIENCE_S)  # without servers, the status takes seconds
 
-        self.until(lambda: "hosts-refuse-cluster" in codes())
+        def found():
+            with suppress(UserFacingError):
+                return [row for row in patient.get("/v1/mesh/status").json()["Troubles"] if row["Code"] == code]
+            return []
+
+        return self.until(found)[0]
+
+    def refuses(self, server):
+        server.finding("hosts-refuse-cluster")
         assert not server.get(f"/v1/catalog/node/{self.name}")
 
 
@@ -154,6 +166,126 @@ def test_a_host_with_both_settings_changed_leaves_its_running_cluster(agents, se
     assert not [file for file in files if "staging" in file.read_text()]
 
 
+def with_certificate(host):
+    """Give a host a service certificate, as a native application would."""
+    host.until(lambda: host.get("/v1/agent/connect/ca/leaf/native"))
+    return host
+
+
+INTENTION = {"kind": "service-intentions", "name": "other", "sources": [{"name": "*", "action": "deny"}]}
+RULES = {
+    "default": {"default_intention_policy": "deny"},
+    "intention": {"config_entries": {"bootstrap": [INTENTION]}},
+    "entry": {"config_entries": {"bootstrap": [{"kind": "service-defaults", "name": "other", "protocol": "http"}]}},
+    "ACLs": {"acl": {"enabled": True, "default_policy": "allow"}},
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_a_host_with_a_certificate_from_a_cluster_with_any_rule_needs_its_tls_deleted(agents, servers, rule):
+    staging = servers("staging", services=[], **RULES[rule])
+    staging.start()
+    host = agents("host", acl=staging.settings.get("acl", {}))
+    host.start(**staging.joining())
+    with_certificate(host).follows(staging)
+    host.until(lambda: not host.lineage()["allows_everything"])
+    traces = leave_traces(host)
+    node_id = host.get("/v1/agent/self")["Config"]["NodeID"]
+    production = servers("production")
+    production.start()
+    production.until(lambda: production.get("/v1/status/leader"))
+    host.start(**production.joining(), acl={})
+    host.refuses(production)
+    assert not any(file.exists() for file in traces)
+    for finding in (host.finding("node-refuses-cluster"), production.finding("hosts-refuse-cluster")):
+        assert "last state" not in finding["Text"]
+        assert finding["Remedy"].startswith("to finish the move, delete DATA_DIR/tls")
+
+    host.stop()
+    shutil.rmtree(host.directory / "tls")
+    host.start()
+    host.follows(production)
+    assert host.until(lambda: production.get("/v1/catalog/service/shop"))[0]["ID"] != node_id
+
+
+def test_a_host_with_a_certificate_from_a_cluster_without_rules_moves_unaided(agents, servers):
+    host = with_certificate(started_in(servers("staging"), agents("host")))
+    production = servers("production")
+    production.start()
+    host.start(**production.joining())
+    host.follows(production)
+
+
+def is_served(port):
+    with suppress(ConnectionError), socket.create_connection(("127.0.0.1", port), PATIENCE_S) as connection:
+        connection.sendall(b"hello\n")
+        with connection.makefile("rb") as lines:
+            return any(line.endswith(b"hello\n") for line in lines)
+    return False
+
+
+def run_proxies(stack, server, host, proxy):
+    """Run a caller that may call `api`, but not `db`. Return its ports for the two."""
+    ports = dict(zip(("api", "db"), free_ports(2), strict=True))
+    app_port = stack.enter_context(echo())
+    server.api.put("/v1/connect/intentions/exact?source=web&destination=db", {"Action": "deny"})
+    commands = []
+    connect = ("connect", "envoy") if proxy == "envoy" else ("connect",)
+    for name in ports:
+        host.api.put(
+            "/v1/agent/service/register", {"Name": name, "Port": app_port, "Connect": {"SidecarService": {}}}
+        )
+        commands.append((*connect, "-sidecar-for", name))
+    if proxy == "gateway":
+        listeners = [{"Port": port, "Services": [{"Name": name}]} for name, port in ports.items()]
+        server.api.put("/v1/config", {"Kind": "ingress-gateway", "Name": "web", "Listeners": listeners})
+        commands.append(("gateway", "-kind", "ingress", "-name", "web"))
+    else:
+        upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
+        sidecar = {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}
+        host.api.put("/v1/agent/service/register", {"Name": "web", "Connect": sidecar})
+        commands.append((*connect, "-sidecar-for", "web"))
+    log = stack.enter_context(host.log.open("ab"))
+    for words in commands:
+        stack.enter_context(running([*LICTOR, *words, "-http-addr", host.api.address], stdout=log, stderr=log))
+    host.until(lambda: server.get("/v1/health/connect/db?passing") and is_served(ports["api"]))
+    return ports.values()
+
+
+@pytest.mark.external
+@pytest.mark.parametrize(
+    ("proxy", "release"), [("built-in", None), ("envoy", None), ("gateway", None), ("built-in", V0_12)]
+)
+def test_rebuilds_with_both_settings_changed_lift_no_denial(agents, servers, proxy, release):
+    need_envoy()
+    lost, first, second = (servers(name, services=[]) for name in ("lost", "first", "second"))
+    for server in (lost, first, second):
+        server.program = command(released(release), "-m", "cli") if release else LICTOR
+    lost.start()
+    host = agents("host")
+    host.start(**lost.joining())
+    host.follows(lost)
+    with ExitStack() as stack:
+        allowed, denied = run_proxies(stack, lost, host, proxy)
+        host.until(lambda: not host.lineage()["allows_everything"])
+        native_call = {"Target": "db", "ClientCertURI": host.get("/v1/agent/connect/ca/leaf/web")["ServiceURI"]}
+        lost.stop()
+        assert not is_served(denied)
+        for rebuilt in (first, second):
+            rebuilt.start()
+            rebuilt.until(lambda server=rebuilt: server.get("/v1/status/leader"))
+            host.start(**rebuilt.joining())
+            host.refuses(rebuilt)
+            host.finding("node-refuses-cluster")
+            assert is_served(allowed)
+            assert not is_served(denied)
+            with pytest.raises(UserFacingError):
+                host.api.write("POST", "/v1/agent/connect/authorize", native_call)
+        second.api.put("/v1/operator/raft/take-hosts")
+        host.follows(second)
+        host.until(lambda: second.get("/v1/catalog/service/db"))
+
+
 def test_hosts_from_one_image_join_as_different_nodes_and_only_once(agents, servers):
     builder = started_in(servers("staging"), agents("builder"))
     builder.stop()
@@ -203,6 +335,34 @@ def test_a_reload_of_one_setting_does_not_make_a_wipe_a_move(agents, servers):
     server.start(encrypt=new_key())
     host.start(**server.joining("localhost"))
     host.refuses(server)
+
+
+@pytest.mark.parametrize("is_down_at_first", [False, True])
+def test_a_reload_of_both_settings_that_leads_to_its_own_servers_does_not_make_a_wipe_a_move(
+    agents, servers, is_down_at_first
+):
+    server = servers("server")
+    host = started_in(server, agents("host"))
+    before = host.lineage()
+    traces = leave_traces(host)
+    server.stop()
+    server.configure(encrypt=new_key())
+    if is_down_at_first:
+        host.reload(**server.joining("localhost"))
+        server.start()
+    else:
+        server.start()
+        host.follows(server)
+        host.reload(**server.joining("localhost"))
+    host.until(lambda: host.lineage() != before)
+    host.stop()
+    server.stop()
+    shutil.rmtree(server.directory)
+    server.start()
+    server.until(lambda: server.get("/v1/status/leader"))
+    host.start()
+    host.refuses(server)
+    assert all(file.exists() for file in traces)
 
 
 def test_a_host_moves_although_it_has_reloaded_both_settings_before_its_restart(agents, servers):

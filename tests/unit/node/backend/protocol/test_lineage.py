@@ -13,6 +13,7 @@ from node.backend.protocol.lineage import (
     KnownLineage,
     RefusalReason,
     after_following,
+    after_moving,
     after_recovery,
     after_taking_hosts,
     ancestor_ids,
@@ -140,3 +141,19 @@ def test_repeated_commands_do_not_grow_a_lineage_without_bound():
         current = after_taking_hosts(current, str(step))
         own = after_following(own, current, is_guarded=True)
     assert (len(current), len(own.names), current[0]) == (NAMES_MAX, NAMES_MAX, "a")
+
+
+@pytest.mark.parametrize("is_guarded", [False, True])
+@pytest.mark.parametrize("allows_everything", [False, True])
+@pytest.mark.parametrize("has_certificate", [False, True])
+def test_a_moved_host_refuses_an_unrelated_cluster_only_if_it_can_lose_a_denial(
+    is_guarded, allows_everything, has_certificate
+):
+    own = after_following(KnownLineage(), ("a",), is_guarded=is_guarded, allows_everything=allows_everything)
+    moved = after_moving(own, has_service_certificate=has_certificate)
+    can_lose = has_certificate and not allows_everything
+    assert refusal_reason(moved, lineage("e")) == (RefusalReason.MOVED if can_lose else None)
+    assert refusal_reason(moved, lineage("a e")) is None
+    assert refusal_reason(moved, lineage("e * e/1")) is None
+    assert after_moving(moved, has_service_certificate=False) == moved, "the first move has deleted its certificates"
+    assert not after_following(moved, lineage("a e"), is_guarded=True).has_moved
