@@ -32,7 +32,7 @@ FREE = Step("free")
 
 
 def life(seed: int) -> list[Step]:
-    """The disk fills in each odd seed. In the end, the files are deleted, which shows what they have owned."""
+    """The disk fills in each odd seed. In the end, the API may take over from the files, which are then deleted."""
     chance = random.Random(seed)
     fills_at = chance.randrange(1, ROUNDS - 3) if seed % 2 else None
     steps: list[Step] = []
@@ -40,7 +40,12 @@ def life(seed: int) -> list[Step]:
         if number == fills_at:
             steps.append(FILL)
         steps += _round(chance, number, is_full=FILL in steps)
-    steps += [_restart(chance), Step("edit", "service"), Step("edit", "check"), _load(chance)]
+    steps.append(_restart(chance))
+    if chance.random() < 0.6:
+        steps.append(Step("put", "service/register", _service(chance, "api")))
+    if chance.random() < 0.6:
+        steps.append(Step("put", "check/register", _check(CHECK_IDS[-1], "api")))
+    steps += [Step("edit", "service"), Step("edit", "check"), _load(chance)]
     return list(_with_room_for_restarts(steps))
 
 
