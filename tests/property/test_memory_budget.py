@@ -10,6 +10,7 @@ from proxy.mux.core import MuxCore, MuxStream
 from proxy.net.channel import Channel, Data
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory, next_window
 from proxy.net.tcp import READ_FIRST_BYTES, READ_MAX_BYTES
+from tests.support.sidecars.invariants import Invariants
 
 PAYLOAD = memoryview(bytes(READ_MAX_BYTES))
 
@@ -107,6 +108,7 @@ def test_memory_is_bounded_and_streams_that_are_read_progress(seed: int) -> None
     widens = rng.random() < 0.5
     for sidecar in sidecars:
         sidecar.core.widens_windows = widens
+    invariants = Invariants()
     for _ in range(400):
         sidecar = sidecars[int(rng.random() ** 2 * len(sidecars))]
         action = rng.choices(("call", "send", "stall", "read", "end"), (20, 40, 30, 5, 2))[0]
@@ -130,6 +132,8 @@ def test_memory_is_bounded_and_streams_that_are_read_progress(seed: int) -> None
             sidecar.exchange()
         sidecar.exchange()
         check_bounds(process, sidecars)
+        for end in call:
+            invariants.check_stream(end.stream, is_peer_paused=end.is_paused)
 
     assert process.used > process.limit // 2, "the budget was under pressure"
     for sidecar in sidecars:

@@ -18,6 +18,7 @@ from proxy.mux.flow import (
 )
 from proxy.net.channel import Channel, Data
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
+from tests.support.sidecars.invariants import Invariants
 
 OVERRUN_BYTES = 4 * 1024 * 1024
 """More than a window reaches in these tests."""
@@ -93,6 +94,7 @@ class Taker:
         self.core = MuxCore(acceptor=self._accept, memory=MemoryBudget(400_000))
         self.core.receive(frames.frame(frames.OPEN, 1, b"web"))
         self.error = ""
+        self._invariants = Invariants()
 
     def _accept(self, stream: MuxStream) -> None:
         self.sink.stream, stream.peer = stream, self.sink
@@ -105,6 +107,7 @@ class Taker:
                     self.core.receive(piece)
         except MuxError as error:
             self.error = str(error)
+        self._invariants.check_stream(self.sink.stream)
 
     def overrun(self) -> str:
         """Send more than any window takes; the error says by how much, and so what the window had left."""

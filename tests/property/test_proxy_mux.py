@@ -21,6 +21,7 @@ from proxy.mux.flow import (
     window_for,
 )
 from proxy.net.memory_budget import MemoryBudget, ProcessMemory
+from tests.support.sidecars.invariants import Invariants, check_stream_ends
 from tests.support.sidecars.mux_wire import Side, Wire
 
 control_kinds = st.sampled_from([frames.FIN, frames.WINDOW, frames.OPEN, frames.ACCEPT, frames.REFUSE, frames.RESET])
@@ -113,6 +114,7 @@ def test_streams_always_deliver_everything_in_order(steps: list[tuple[str, int, 
     pairs = list(zip(clients, wire.servers, strict=True))
     sent: dict[Side, bytearray] = {side: bytearray() for pair in pairs for side in pair}
     ended: set[Side] = set()
+    invariants = Invariants()
     for action, index, at_client, argument in steps:
         core = wire.client if at_client else wire.server
         if action == "flush":
@@ -136,6 +138,10 @@ def test_streams_always_deliver_everything_in_order(steps: list[tuple[str, int, 
                 data = data[:argument]
                 sent[side] += data
                 stream.write(data)
+        for client, server in pairs:
+            check_stream_ends(client.stream, server.stream)
+            for side in (client, server):
+                invariants.check_stream(side.stream, is_peer_paused=side.paused)
     for pair in pairs:
         for side in pair:
             assert side.stream is not None
