@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from fnmatch import fnmatch
 
-import pytest
-
 from tests.gate.support_queries import Source, public_signatures
 from tests.support.manual import ROOT
 
@@ -50,23 +48,24 @@ NO_QUERY = "there is no query"
 NO_PARAMETER = "has no parameter"
 
 
-@pytest.mark.parametrize(
-    ("code", "problem"),
-    [
-        ('backend.query("kv.gte", {"key": key})', NO_QUERY),
-        ('backend.query("anything")', NO_QUERY),
-        ('backend.query("kv.list" if many else "one", params)', NO_QUERY),
-        ('NAME = "kv_get"\ndef f(): backend.query(NAME, params)', NO_QUERY),
-        ('LOCKS = {"kv.get", "session.all"}', NO_QUERY),
-        ('is_node = name == "catalgo.node"', NO_QUERY),
-        ('backend.query("kv.get")', "needs the parameter 'key'"),
-        ('read(ctx, request, "catalog.nodes", params={"nod": node})', NO_PARAMETER),
-        ('newer_rows(backend, "kv.list", Entry, prefx=prefix)', NO_PARAMETER),
-        ('PROBE = ("kv.list", {"prefx": prefix})', NO_PARAMETER),
-        ('def f():\n params = {"key": key}\n params["kye"] = key\n backend.query("kv.get", params)', NO_PARAMETER),
-        ('def of(key): return {"kye": key}\nbackend.query("kv.get", {**of(key)})', NO_PARAMETER),
-        ('def _one(query: str): backend.query(query, {"kye": key})\n_one("kv.get")', NO_PARAMETER),
-    ],
-)
-def test_a_planted_mistake_is_found(code: str, problem: str) -> None:
-    assert problem in "\n".join(problems_in({"definitions.py": DEFINITIONS, "planted.py": code}))
+MISTAKES = [
+    ('backend.query("kv.gte", {"key": key})', NO_QUERY),
+    ('backend.query("anything")', NO_QUERY),
+    ('backend.query("kv.list" if many else "one", params)', NO_QUERY),
+    ('NAME = "kv_get"\ndef f(): backend.query(NAME, params)', NO_QUERY),
+    ('LOCKS = {"kv.get", "session.all"}', NO_QUERY),
+    ('is_node = name == "catalgo.node"', NO_QUERY),
+    ('backend.query("kv.get")', "needs the parameter 'key'"),
+    ('read(ctx, request, "catalog.nodes", params={"nod": node})', NO_PARAMETER),
+    ('newer_rows(backend, "kv.list", Entry, prefx=prefix)', NO_PARAMETER),
+    ('PROBE = ("kv.list", {"prefx": prefix})', NO_PARAMETER),
+    ('def f():\n params = {"key": key}\n params["kye"] = key\n backend.query("kv.get", params)', NO_PARAMETER),
+    ('def of(key): return {"kye": key}\nbackend.query("kv.get", {**of(key)})', NO_PARAMETER),
+    ('def _one(query: str): backend.query(query, {"kye": key})\n_one("kv.get")', NO_PARAMETER),
+]
+"""Code, and what must be reported about it."""
+
+
+def test_each_planted_mistake_is_found() -> None:
+    for code, problem in MISTAKES:
+        assert problem in "\n".join(problems_in({"definitions.py": DEFINITIONS, "planted.py": code})), code

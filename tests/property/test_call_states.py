@@ -65,36 +65,37 @@ async def two_calls() -> SimpleNamespace:
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("subject", "attribute", "value", "promise"),
-    [
-        ("core", "blocked", True, "blocked exactly while"),
-        ("session", "_is_frozen", True, "blocked exactly while"),
-        ("session", "_is_buffer_full", True, "blocked exactly while"),
-        ("session", "_ending", True, "only the accepting side"),
-        ("session", "closed", True, "closed session has no streams"),
-        ("core", "out", [b"forgotten"], "a flush is due"),
-        ("end", "losses", 1, "on_lost is called once"),
-        ("stream", "data_sent", False, "never cleared"),
-        ("stream", "closed", True, "until it is closed"),
-        ("stream", "fin_out", True, "only after the local channel has ended"),
-        ("stream", "fin_requested", True, "a FIN follows"),
-        ("stream", "fin_in", True, "only after the other side has sent it"),
-        ("stream", "peer", Discard(), "closing stream has requested"),
-        ("server", "paused", True, "paused exactly while data is pending"),
-        ("accepted", "_unaccepted", True, "never cleared"),
-        ("accepted", "_replay", [b"again"], "nothing to replay"),
-        ("opened", "instance", None, "without an instance has no stream"),
-        ("opened", "_replay", [], "can replay all data"),
-        ("opened", "_stream_full", True, "paused exactly while the replay buffer"),
-        ("opened", "_is_waiting", False, "exactly its waiting calls"),
-        ("shared", "deadlines", {}, "opened call has a deadline"),
-        ("instance", "active", 7, "exactly its calls as active"),
-    ],
-)
+VIOLATIONS = [
+    ("core", "blocked", True, "blocked exactly while"),
+    ("session", "_is_frozen", True, "blocked exactly while"),
+    ("session", "_is_buffer_full", True, "blocked exactly while"),
+    ("session", "_ending", True, "only the accepting side"),
+    ("session", "closed", True, "closed session has no streams"),
+    ("core", "out", [b"forgotten"], "a flush is due"),
+    ("end", "losses", 1, "on_lost is called once"),
+    ("stream", "data_sent", False, "never cleared"),
+    ("stream", "closed", True, "until it is closed"),
+    ("stream", "fin_out", True, "only after the local channel has ended"),
+    ("stream", "fin_requested", True, "a FIN follows"),
+    ("stream", "fin_in", True, "only after the other side has sent it"),
+    ("stream", "peer", Discard(), "closing stream has requested"),
+    ("server", "paused", True, "paused exactly while data is pending"),
+    ("accepted", "_unaccepted", True, "never cleared"),
+    ("accepted", "_replay", [b"again"], "nothing to replay"),
+    ("opened", "instance", None, "without an instance has no stream"),
+    ("opened", "_replay", [], "can replay all data"),
+    ("opened", "_stream_full", True, "paused exactly while the replay buffer"),
+    ("opened", "_is_waiting", False, "exactly its waiting calls"),
+    ("shared", "deadlines", {}, "opened call has a deadline"),
+    ("instance", "active", 7, "exactly its calls as active"),
+]
+"""An object of `two_calls`, its attribute, a wrong value, and the promise that it breaks."""
+
+
 @in_virtual_time
-async def test_a_planted_violation_is_found(subject: str, attribute: str, value: object, promise: str) -> None:
-    case = await two_calls()
-    setattr(getattr(case, subject), attribute, value)
-    with pytest.raises(AssertionError, match=promise):
-        case.calls.check()
+async def test_each_planted_violation_is_found() -> None:
+    for subject, attribute, value, promise in VIOLATIONS:
+        case = await two_calls()
+        setattr(getattr(case, subject), attribute, value)
+        with pytest.raises(AssertionError, match=promise):
+            case.calls.check()
