@@ -233,7 +233,6 @@ def test_contradictions_are_one_clear_error(shell: Shell, line: str, status: int
     assert text in done.stderr
 
 
-@pytest.mark.quick
 def test_every_command_works_at_any_node(shell: Shell) -> None:
     supervisor = shell.mesh.supervisor
     shell.type("lictor services register -name echo-client -port 0 -id echo-client-1")
