@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from node.agent.checks.ttl_states import TtlState
-from node.agent.store import SAVED_AGAIN, UNSAVED
+from node.agent.store import SAVED_AGAIN, UNSAVED, AgentStore
 from node.host.files import read_json_file
 from tests.support.consul.life import deliberate
 from tests.support.consul.life.site import Site, State
@@ -17,6 +17,7 @@ from tests.support.consul.life.steps import FILL, FREE, KILL, RELOAD, SERVICE, S
 from tests.support.nodes.agent_process import LICTOR
 from tests.support.promises import wait_until
 
+AGENT_FILES = "data/host2/agent"
 STATUSES = {"pass": "passing", "warn": "warning"}
 MAINTENANCE = {
     "maintenance": "_node_maintenance",
@@ -25,7 +26,7 @@ MAINTENANCE = {
 
 
 class Comparison:
-    """What Lictor must show is computed from Consul's state and the steps, never from Lictor's state."""
+    """The services and checks that Lictor must show are computed from Consul's, and from the steps."""
 
     def __init__(self, consul: Site, lictor: Site, threads: ThreadPoolExecutor) -> None:
         self.counts = Counter[deliberate.Row]()
@@ -71,8 +72,7 @@ class Comparison:
         if step in (KILL, FILL) and not is_full:
             wait_until(self._has_lictor_saved, what="Lictor to save its changes")
         if is_full and step.kind == "put" and step.body is not None:
-            self._lictor.run(step)  # it succeeds only if it repeats what is saved
-            self.counts[deliberate.FAILED_REGISTRATION] += 1
+            self._register_on_a_full_disk(step)
             return
         theirs, ours = self._on_both(lambda site: site.run(step))
         self._compare_statuses(step, theirs, ours)
@@ -80,12 +80,37 @@ class Comparison:
             self._record(step.target, is_full=is_full)
         if step.target == f"service/deregister/{SERVICE}" and ours == 200:
             self._remove_sidecar()
+        self._keep_maintenance(step)
         if step in (RELOAD, FREE):
             self._repeat_maintenance()
 
+    def _register_on_a_full_disk(self, step: Step) -> None:
+        """It may succeed only if it repeats what is on the disk. Consul then gets room for it."""
+        if self._lictor.run(step) != 200:
+            self.counts[deliberate.FAILED_REGISTRATION] += 1
+            return
+        assert step.body is not None
+        services, checks = AgentStore(self._lictor.disk.path / AGENT_FILES).load()
+        if step.target.startswith("service/"):
+            is_saved = any(list(item.service.tags) == step.body["tags"] for item in services)
+        else:
+            is_saved = any((item.check.check_id, item.check.notes) == (step.body["id"], "api") for item in checks)
+        assert is_saved, "Lictor responds with 200, but has not saved the registration"
+        self._consul.disk.free()
+        self._consul.run(step)
+        self._consul.disk.fill()
+        self._keep_maintenance(step)
+
+    def _keep_maintenance(self, step: Step) -> None:
+        """The comparison of the API has the row for this difference."""
+        if "replace-existing-checks" in step.target and f"check _service_maintenance:{SERVICE}" in self._state:
+            self._consul.run(Step("put", f"service/maintenance/{SERVICE}?enable=true"))
+            if self._consul.disk.is_full:
+                self._unsaved.add(f"_service_maintenance:{SERVICE}")
+
     def _has_lictor_saved(self) -> bool:
         """It saves reports, and repeats failed writes, once a second."""
-        file = self._lictor.disk.path / "data/host2/agent/ttl-checks.json"
+        file = self._lictor.disk.path / AGENT_FILES / "ttl-checks.json"
         saved = {id: state.status for id, state in (read_json_file(file, dict[str, TtlState]) or {}).items()}
         log = self._lictor.client_log()
         return saved == self._reports and log.rfind(UNSAVED) <= log.rfind(SAVED_AGAIN)
