@@ -24,7 +24,7 @@ from node.security.ca.key_ring import SealError
 from node.server.backend.leader_route import LeaderRoute, translate
 from node.server.backend.raft_servers import raft_servers
 from node.server.lineage.recoveries import RecoveredState, Recoveries
-from raftstate.errors import RaftError
+from raftstate.errors import NotLeader, RaftError
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.model.rows.external_signer import ExternalSigner, external_signer, restore_warning
 from raftstate.model.rows.kv import KVEntry
@@ -201,7 +201,10 @@ class OperatorHandlers:
             await self._replica.membership.transfer_leadership(target)
 
     async def _autopilot_health(self, request: rpcs.GetAutopilotHealth) -> rpcs.AutopilotHealth:
-        await self._replica.reads.barrier("default")
+        if not request.stale:
+            await self._replica.reads.barrier("default")
+        elif not self._replica.is_leader:
+            raise NotLeader(self._replica.leader)
         return self._health()
 
     async def _autopilot_settings(self, request: rpcs.GetAutopilotSettings) -> rpcs.AutopilotSettings:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import subprocess
@@ -17,6 +18,7 @@ from dnslib import DNSRecord
 
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.supervisor import Supervisor
+from tests.support.nodes.federation import federation
 from tests.support.nodes.processes import ROOT, need, running
 from tests.support.nodes.supervised import supervised
 from tests.support.ports import cluster_offset, free_ports
@@ -177,6 +179,17 @@ def test_the_leader_samples_a_followers_silence_between_scrapes(cluster: Supervi
     wait_until(lambda: not is_critical())
     found = values(cluster, leader)
     assert found[f'{LAST_CONTACT}{{quantile="0.99"}}'] > 1000 > found[f'{LAST_CONTACT}{{quantile="0.5"}}']
+
+
+async def test_a_leaders_scrape_waits_for_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with federation(tmp_path, datacenters=1) as made:
+        reads = made["dc1"].servers["server-1"].core.replica.reads
+        with monkeypatch.context() as patch:
+            patch.setattr(reads, "has_lease", lambda: False)
+            patch.setattr(reads, "_confirm", lambda *args, **options: asyncio.Event().wait())
+            gauges = (await made["dc1"].get("/v1/agent/metrics"))["Gauges"]
+    healthy = {row["Name"]: row["Value"] for row in gauges if row["Name"].endswith("autopilot.healthy")}
+    assert healthy == {"lictor.autopilot.healthy": 1, "consul.autopilot.healthy": 1}
 
 
 def check_with_promtool(text: str) -> None:

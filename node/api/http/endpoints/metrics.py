@@ -135,7 +135,7 @@ async def gauges(ctx: Context, status: Mapping[str, Any] | None) -> list[Sample]
         samples += _ca_gauges(await try_operator(ctx, GetCaSchedules()) or ())
         samples += _external_ca_gauges(await try_operator(ctx, GetExternalCa()))
         if _is_leader(status):
-            samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
+            samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth(stale=True)))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
             certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
             samples += _acme_gauges(certificates.decode(list[AcmeCertificate]))
@@ -216,7 +216,7 @@ def _state_gauges(rows: dict[str, int]) -> Iterator[Sample]:
 
 
 def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
-    """``health`` is None if no leader with a quorum has reported it. Consul's recommended alert must fire then."""
+    """``health`` is None on a server without a leader. Consul's recommended alert must fire then."""
     if health is None:
         yield Sample("consul.autopilot.healthy", 0)
         return
