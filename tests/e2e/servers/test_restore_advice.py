@@ -114,9 +114,12 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
         "lictor intentions delete -from early -to api",
     ]
     assert "widened" not in said
+    assert "has also dropped the writes that followed the snapshot" in said
 
     await operator.set_default("deny")
-    assert commands_in(await operator.restore_newer()) == ["lictor settings set default_intention_policy deny"]
+    said = await operator.restore_newer()
+    assert commands_in(said) == ["lictor settings set default_intention_policy deny"]
+    assert "dropped" not in said
 
 
 async def test_a_default_that_denies_again_after_the_recovery_is_listed(operator):
