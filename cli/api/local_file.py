@@ -26,7 +26,7 @@ def find_config(directory: Path, *, is_default: bool) -> ClusterConfig | None:
 
     Data of another user does not count, because those nodes would receive this user's token.
     """
-    for file in _candidates(directory):
+    for file in candidate_files(directory):
         with suppress(NodeError, OSError), WarningsTo(lambda text: None):
             config = load_config(file)
             states = stored_nodes(config)
@@ -37,7 +37,8 @@ def find_config(directory: Path, *, is_default: bool) -> ClusterConfig | None:
     return None
 
 
-def _candidates(directory: Path) -> Iterator[Path]:
+def candidate_files(directory: Path) -> Iterator[Path]:
+    """Yield the files with which a directory's nodes may have been started, the most likely first."""
     files = []
     for state in sorted(directory.glob("*/")):
         with suppress(OSError):

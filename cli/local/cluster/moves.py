@@ -14,9 +14,11 @@ from cli.api.local_file import stored_nodes
 from cli.api.other_clusters import pid_file_of
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.layout import Layout
+from cli.local.cluster.ownership import shares_claim
 from cli.local.cluster.processes import Process
 from cli.local.cluster.record import Record
 from node.host.directory import StateDirectory
+from node.host.files import is_same_file
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -28,7 +30,7 @@ class IsCopy(CliError):
     def __init__(self, layout: Layout, original: Layout) -> None:
         super().__init__(
             f"{layout.directory} comes from {original.directory}, and still refers to that cluster's data. "
-            f"To use its own: {layout.command_to_move()}"
+            f"To start it from here: {layout.command_to_move()}"
         )
         self.original = original
 
@@ -36,15 +38,20 @@ class IsCopy(CliError):
 def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
     """Raise `IsCopy` if a directory's record leads to the data of the directory that it was copied from."""
     record = layout.record
-    here = layout.directory.resolve()
-    if record is None or all(node.data_dir.resolve().is_relative_to(here) for node in config.nodes.values()):
+    if record is None or _holds_data(layout, config):
         return
     for origin in map(Layout, _origins(layout, record, config)):
-        if _is_same(origin.directory, here):
+        if is_same_file(origin.directory, layout.directory):
             continue
-        has_original = origin.record_file.exists() and (record.directory or _has_copied_file(layout, origin))
+        has_original = origin.record_file.exists() and (record.directory or _has_copied_file(layout, origin, config))
         if has_original or _has_copied_data(layout, origin, config):
             raise IsCopy(layout, origin)
+
+
+def _holds_data(layout: Layout, config: ClusterConfig) -> bool:
+    """Whether the data of all nodes is inside the cluster's directory."""
+    here = layout.directory.resolve()
+    return all(node.data_dir.resolve().is_relative_to(here) for node in config.nodes.values())
 
 
 def _origins(layout: Layout, record: Record, config: ClusterConfig) -> Iterator[Path]:
@@ -63,11 +70,15 @@ def _twin(path: Path, layout: Layout, origin: Layout) -> Path:
     return layout.directory.resolve() / os.path.relpath(path.resolve(), origin.directory)
 
 
-def _has_copied_file(layout: Layout, origin: Layout) -> bool:
-    """Whether the cluster's file exists a second time, with the same content."""
+def _has_copied_file(layout: Layout, origin: Layout, config: ClusterConfig) -> bool:
+    """Whether the cluster's file exists a second time. If it differs, both directories must claim a node's data."""
     twin = _twin(layout.config, layout, origin)
     with suppress(OSError):
-        return not twin.samefile(layout.config) and twin.read_bytes() == layout.config.read_bytes()
+        if twin.samefile(layout.config):
+            return False
+        if twin.read_bytes() == layout.config.read_bytes():
+            return True
+        return any(shares_claim(layout, origin, node.data_dir) for node in config.nodes.values())
     return False
 
 
@@ -75,7 +86,7 @@ def _has_copied_data(layout: Layout, origin: Layout, config: ClusterConfig) -> b
     """Whether a node's data exists a second time."""
     for node in config.nodes.values():
         twin = _twin(node.data_dir, layout, origin)
-        if not _is_same(twin, node.data_dir) and _last_file(twin) == layout.config.resolve():
+        if not is_same_file(twin, node.data_dir) and _last_file(twin) == layout.config.resolve():
             return True
     return False
 
@@ -85,12 +96,6 @@ def _last_file(data_dir: Path) -> Path | None:
     with suppress(OSError):
         return Path(os.fsdecode(StateDirectory(data_dir).cluster_file.read_bytes())).resolve()
     return None
-
-
-def _is_same(first: Path, second: Path) -> bool:
-    with suppress(OSError):
-        return first.samefile(second)
-    return False
 
 
 def _is_copy(layout: Layout) -> bool:
@@ -111,8 +116,10 @@ def has_moved(layout: Layout, file: Path, config: ClusterConfig) -> bool:
     data_dirs = [node.data_dir for name, node in config.nodes.items() if name in layout.started_nodes]
     if (layout.started_nodes and not data_dirs) or not set(data_dirs) <= set(stored_nodes(config)):
         return False
-    if (record.directory and not _is_same(Path(record.directory), layout.directory)) or _is_copy(layout):
+    if (record.directory and not is_same_file(Path(record.directory), layout.directory)) or _is_copy(layout):
         return True
+    if _holds_data(layout, config) and layout.config.parent.exists():
+        return False  # any file would lead to this data, and the project's folder is still there
     is_other_project = any(_last_file(data_dir) == file.resolve() for data_dir in data_dirs)
     return not (layout.config.exists() or is_other_project)
 

@@ -129,6 +129,18 @@ meta = {{ n = "{{replica}}" }}
     assert variable("api-1.app") == [status["server-1"]["http"]]
 
 
+def test_a_service_that_an_app_adds_gets_its_own_agent(project, monkeypatch):
+    monkeypatch.delenv("CONSUL_HTTP_ADDR", raising=False)
+    job = WAITING.replace("db", "job").replace("touch asked; test -e go", "env > job.env")
+    (project.directory / "job.toml").write_text(job + 'node = "client-1"')
+    add = f"{shlex.join(LICTOR)} cluster add job.toml"
+    (project.directory / "app.sh").write_text(f"{add} && touch go; exec sleep 600")
+    write(project, WAITING.replace("sleep 600", "sh app.sh") + 'node = "server-1"', clients=1)
+    project.run(UP)
+    variables = (project.directory / "job.env").read_text().splitlines()
+    assert f"CONSUL_HTTP_ADDR={project.status()['client-1']['http']}" in variables
+
+
 # -- Ctrl-C, and two terminals --------------------------------------------------------------------------------------
 
 
@@ -155,7 +167,7 @@ def test_a_repeated_up_finishes_the_start_of_nodes_and_services(project):
 
 def test_a_repeated_up_does_not_wait_for_a_failed_service(project):
     write(project, f'{WAITING}ready_timeout = "4s"\n{WORKER}')
-    assert "db-1 fails its ready command" in project.run(UP, code=1).stderr
+    assert re.search("db-1 .* after 4 s", project.run(UP, code=1).stderr)  # at whichever step it has reached
     assert "worker-1 is ready" in project.run(UP).stdout
 
 
@@ -362,6 +374,16 @@ def test_a_moved_project_keeps_its_data_and_its_added_services(project, tmp_path
     assert not (tmp_path / "shop").exists()
 
 
+def test_a_directory_under_a_second_path_is_no_other_record(project, tmp_path):
+    write(project, WORKER)
+    project.run(UP)
+    before = pids(project)
+    project.directory.rename(tmp_path / "store")
+    project.directory.symlink_to("store")
+    project.run("cluster up")
+    assert pids(project) == before
+
+
 def test_a_deleted_directory_is_not_created_again(project):
     up = "cluster up -servers 1 -clients 1 -port-offset auto"
     project.run(up)
@@ -391,6 +413,18 @@ def test_with_a_typo_commands_warn_or_refuse(project):
     for command in ("status", "logs worker-1", "heal", "wait", "pause worker", "resume", "kill worker", "down"):
         warnings = project.run("cluster", command).stderr
         assert warnings.count("comand") == warnings.count("as it was at the last start") == 1
+
+
+def test_a_typo_does_not_hide_nodes_that_were_started_by_hand(project):
+    write(project)
+    with background(project, "agent -config cluster.toml -node server-1") as agent:
+        wait_until(lambda: project.run("cluster wait", code=None).returncode == 0)
+        project.run("cluster up")
+        edit(project.directory / "cluster.toml", "http_port", "htp_port")
+        assert "last start" in project.run("cluster down").stderr
+        assert agent.wait(PATIENCE_S) == 0
+    assert "htp_port" in project.run("cluster up", code=1).stderr
+    assert not (project.directory / "lictor-data/cluster.toml").exists()
 
 
 def test_an_edit_of_data_dir_creates_no_second_ca(project):

@@ -41,6 +41,18 @@ def test_another_projects_file_does_not_take_over_while_the_recorded_one_is_miss
         adopt(shop, blog.config)
 
 
+def test_another_projects_file_does_not_take_over_a_directory_that_holds_its_data(tmp_path):
+    shop = project(tmp_path / "shop", Placement(has_own_data=True))
+    blog = project(tmp_path / "blog")
+    hidden = shop.config.rename(tmp_path / "hidden")
+    with pytest.raises(UsageError, match="was started from"):
+        adopt(shop, blog.config)
+
+    hidden.rename(shop.config)
+    store = (tmp_path / "shop").rename(tmp_path / "store")
+    adopt(Layout(store / "lictor-data"), store / "cluster.toml")
+
+
 @pytest.mark.parametrize("lost", ["name", "data"])
 def test_a_moved_project_needs_its_file_name_and_its_data(tmp_path, lost):
     project(tmp_path / "shop")
@@ -101,11 +113,25 @@ def test_a_copy_is_recognized_in_a_record_of_0_12(tmp_path, is_absolute):
     require_no_copy(second, second.load())
 
 
+def test_a_copy_of_0_12_is_recognized_after_an_edit_of_its_file(tmp_path):
+    layout = project(tmp_path / "shop")
+    layout.config.write_text(f'{layout.config.read_text()}\n[cluster]\ndata_dir = "{tmp_path / "state"}"')
+    adopt(layout, layout.config)
+    shutil.rmtree(layout.directory / "server-1")
+    write_record(layout.record_file, replace(layout.record, directory=""))
+    copy = Layout(shutil.copytree(tmp_path / "shop", tmp_path / "copy") / "lictor-data")
+    (tmp_path / "copy/cluster.toml").write_text(f"{layout.config.read_text()}\n[services.web]")
+    with pytest.raises(IsCopy):
+        require_no_copy(copy, copy.load())
+
+
 def test_a_pid_file_names_its_process_after_a_move_but_not_in_a_copy(tmp_path):
     process = Process(os.getpid(), process_stat(os.getpid())[1])
     process.write(tmp_path / "run/a.pid")
     shutil.copytree(tmp_path / "run", tmp_path / "copy")
     (tmp_path / "link").symlink_to("run")
+    shutil.copytree(tmp_path / "run", tmp_path / "hard", copy_function=os.link)
     assert Process.read(tmp_path / "copy/a.pid") is None
+    assert Process.read(tmp_path / "hard/a.pid") is None
     assert Process.read(tmp_path / "link/a.pid") == process
     assert Process.read((tmp_path / "run").rename(tmp_path / "moved") / "a.pid") == process
