@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.host.files import write_private
+from node.host.process_state.records import RECORDER
 from node.host.process_state.status import LOCKED_OUT, Condition, ProcessStatus
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
@@ -32,8 +33,9 @@ class RetiredProxies:
         """None until the file has been read."""
 
     def add(self, service_id: str) -> None:
-        """Record a deregistration."""
-        self._deregistered.add(service_id)
+        """Record a deregistration. The next `update` forgets it, unless a proxy of that service is running."""
+        if RECORDER.directory is not None:  # otherwise the agent reads no proxy's record
+            self._deregistered.add(service_id)
 
     async def update(self, statuses: Sequence[ProcessStatus]) -> None:
         """Forget the proxies that a survey no longer finds, and save those that are locked out."""

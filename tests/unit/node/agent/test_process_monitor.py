@@ -9,6 +9,7 @@ import pytest
 from node.agent import process_monitor
 from node.agent.retired_proxies import RetiredProxies
 from node.backend.protocol.reports import SidecarState
+from node.host.process_state.records import RECORDER
 from node.host.process_state.status import LOCKED_OUT, Condition, ProcessStatus
 
 
@@ -29,6 +30,11 @@ async def test_a_new_sidecars_unit_is_known_before_anyone_watches(monkeypatch, t
     task.cancel()
 
 
+@pytest.fixture
+def with_records(monkeypatch, tmp_path):
+    monkeypatch.setattr(RECORDER, "directory", tmp_path)
+
+
 def locked_out(instance):
     return ProcessStatus(f"lictor-sidecar@{instance}", conditions=(Condition(LOCKED_OUT, instance),))
 
@@ -43,6 +49,7 @@ async def reported_by(retired, *statuses):
     return [status.instance for status in monitor.report([])]
 
 
+@pytest.mark.usefixtures("with_records")
 @pytest.mark.parametrize("deregistered", ["web", "web-sidecar-proxy"])
 async def test_a_retired_proxy_is_not_locked_out_even_after_the_agents_restart(tmp_path, deregistered):
     registered = set()
@@ -57,6 +64,7 @@ async def test_a_retired_proxy_is_not_locked_out_even_after_the_agents_restart(t
     assert await reported_by(restarted, locked_out("web")) == ["web"]
 
 
+@pytest.mark.usefixtures("with_records")
 async def test_a_retired_proxy_is_forgotten_once_it_has_stopped(tmp_path):
     retired = RetiredProxies(tmp_path / "retired", ())
     retired.add("web")
