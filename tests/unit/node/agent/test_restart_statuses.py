@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
+import threading
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
 
+from node.agent import store
 from node.agent.agent import LocalAgent
+from node.host.files import write_private_together
 from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.catalog import Check
 from tests.support.api.http_api import SigningBackend, TestCa, options, serving
 from tests.support.api.sidecar_stream import open_stream
 from tests.support.consul.agent_files import agent_of
-from tests.support.promises import eventually
+from tests.support.promises import PATIENCE_S, eventually
 
 ENDLESS = {"id": "probe", "args": [sys.executable, "-c", "import time; time.sleep(600)"], "interval": "10m"}
 WEB = {"name": "web", "port": 80, "check": ENDLESS | {"timeout": "10m"}, "connect": {"sidecar_service": {}}}
@@ -70,4 +74,22 @@ async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status)
 
     async with restarted(tmp_path, backend, sidecar_grace_s=1):
         await eventually(lambda: listed(backend), equals=before | {STREAM_CHECK: "critical"})
+    await backend.close()
+
+
+async def test_a_start_does_not_wait_until_the_configured_services_are_saved(tmp_path, monkeypatch):
+    has_started = threading.Event()
+
+    def write_slowly(files):
+        if any(path.parent.name == store.SavedService.folder for path, _ in files):
+            assert has_started.wait(PATIENCE_S)
+        return write_private_together(files)
+
+    monkeypatch.setattr(store, "write_private_together", write_slowly)
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    async with restarted(tmp_path, backend) as agent:
+        has_started.set()
+    services, _ = await asyncio.to_thread(agent.store.load)
+    assert {saved.service.service_id() for saved in services} == {"web", SIDECAR}
     await backend.close()
