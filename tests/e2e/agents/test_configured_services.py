@@ -13,7 +13,7 @@ import pytest_asyncio
 from node.processes.startup.configured import ConfiguredAgent, read_registered
 from tests.support.consul.agent_files import agent_of
 from tests.support.nodes.federation import Datacenter, federation
-from tests.support.promises import eventually
+from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -95,6 +95,27 @@ async def test_a_service_that_is_denied_after_an_outage_is_reported(cluster: Dat
     await configured.apply(agent_of(WEB, dev=True))
     await cluster.start("server-1")
     await wait_for(cluster, registered=False, reported=True)
+    await configured.close()
+
+
+@pytest.mark.parametrize("was_listed", [False, True])
+async def test_a_denied_edit_replaces_only_a_definition_that_was_denied_too(
+    cluster: Datacenter, was_listed: bool
+) -> None:
+    agent = cluster.nodes["client-1"]._services.agent
+    configured = configured_client(cluster)
+    agent.options.register_wait_s = 0.0  # as during a start
+    await configured.apply(agent_of({"service": WEB["service"] | {"token": cluster.token * was_listed}}, dev=True))
+    await wait_for(cluster, registered=was_listed, reported=not was_listed)
+    agent.options.register_wait_s = PATIENCE_S
+    secret = str(uuid.uuid4())
+    edited = {"name": "web", "port": 81, "token": secret, "connect": {"sidecar_service": {}}}
+    await configured.apply(agent_of({"service": edited}, dev=True))
+    assert agent.local.services["web"].row.port == (80 if was_listed else 81)
+    if not was_listed:
+        await cluster.put("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "global-management"}]})
+        await wait_for(cluster, registered=True, reported=False)
+        await eventually(lambda: cluster.get("/v1/catalog/service/web-sidecar-proxy"))
     await configured.close()
 
 
