@@ -38,35 +38,45 @@ Clock = Callable[[], float]
 
 
 class HandshakeBudget:
-    """The handshakes with one host that only serve to spread calls. They run one at a time."""
+    """The extra handshakes with one host, which only serve to spread calls. They run one at a time."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._tokens = TokenBucket(SPREAD_BURST, 1 / SPREAD_INTERVAL_S)
-        self._started_at: float | None = None
-        self._was_last_slow = False
+        self._is_spreading = False
+        """Whether an extra handshake is in progress."""
+        self._last_took_s = 0.0
+        self._was_spreading = False
+        """Whether one was in progress when the last recorded handshake ended."""
 
     def try_start(self) -> bool:
-        """Return whether a handshake may start now. If so, :meth:`finish` must follow."""
-        now = self._clock()
-        if self._started_at is not None or not self._tokens.take(now):
+        """Return whether an extra handshake may start now. If so, :meth:`finish` must follow."""
+        if self._is_spreading or not self._tokens.take(self._clock()):
             return False
-        self._started_at = now
+        self._is_spreading = True
         return True
 
-    def finish(self, *, succeeded: bool, round_trip_s: float) -> None:
-        """Record the end of the handshake. One that failed, or found the host busy, empties the budget.
+    def record(self, took_s: float, round_trip_s: float) -> None:
+        """Record a handshake that has added or replaced a session. Two slow ones in a row empty the budget.
 
-        A host is busy if two handshakes in a row are slow. A single one may only have lost a packet.
+        A single one may only have lost a packet. One of the two must be extra, because an outage of the path delays
+        all replacements.
         """
-        assert self._started_at is not None
-        now = self._clock()
-        is_slow = now - self._started_at > BUSY_HANDSHAKE_S + BUSY_ROUND_TRIPS * round_trip_s
-        is_busy = is_slow and self._was_last_slow
-        self._was_last_slow = is_slow
-        self._started_at = None
-        if is_busy or not succeeded:
-            self._tokens.empty_until(now + BACKOFF_S)
+        are_both_slow = min(took_s, self._last_took_s) > BUSY_HANDSHAKE_S + BUSY_ROUND_TRIPS * round_trip_s
+        if are_both_slow and (self._is_spreading or self._was_spreading):
+            self._back_off()
+        self._last_took_s = took_s
+        self._was_spreading = self._is_spreading
+
+    def finish(self, *, succeeded: bool) -> None:
+        """Record the end of the extra handshake. One that has failed empties the budget."""
+        assert self._is_spreading
+        self._is_spreading = False
+        if not succeeded:
+            self._back_off()
+
+    def _back_off(self) -> None:
+        self._tokens.empty_until(self._clock() + BACKOFF_S)
 
 
 class SessionPolicy:

@@ -38,7 +38,7 @@ def test_the_endpoints_of_a_host_spread_within_one_budget(seed: int) -> None:
         if rng.choice(policies).try_spread(1, has_bulk=False, is_silent=False):
             starts.append(clock.now)
             assert not any(policy.try_spread(1, has_bulk=False, is_silent=False) for policy in policies)
-            host.finish(succeeded=True, round_trip_s=0.001)
+            host.finish(succeeded=True)
     assert len(starts) > SPREAD_BURST
     for count in (SPREAD_BURST + 1, 2 * SPREAD_BURST):
         for first, last in zip(starts, starts[count - 1 :], strict=False):
@@ -67,7 +67,9 @@ def test_a_busy_host_is_left_alone(
         clock.now += BACKOFF_S + 0.1
         assert host.try_start()
         clock.now += took_s
-        host.finish(succeeded=succeeded, round_trip_s=round_trip_s)
+        if succeeded:
+            host.record(took_s, round_trip_s)
+        host.finish(succeeded=succeeded)
     clock.now += BACKOFF_S - 0.1
     assert host.try_start() != backs_off
     clock.now += 0.2
