@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -135,3 +136,12 @@ def test_a_pid_file_names_its_process_after_a_move_but_not_in_a_copy(tmp_path):
     assert Process.read(tmp_path / "hard/a.pid") is None
     assert Process.read(tmp_path / "link/a.pid") == process
     assert Process.read((tmp_path / "run").rename(tmp_path / "moved") / "a.pid") == process
+
+
+def test_an_agent_does_not_use_a_copy_of_its_data_that_has_hard_links(tmp_path):
+    config = project(tmp_path / "shop").load()
+    node = config.nodes["server-1"]
+    with closing(open_data_dir(config, node)):
+        copy = shutil.copytree(node.data_dir, tmp_path / "copy", copy_function=os.link)
+        assert Process.using(node.data_dir).pid == os.getpid()
+        assert Process.using(copy) is None
