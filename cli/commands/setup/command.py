@@ -458,7 +458,7 @@ def _start_agent(
     restart: bool = False,
     joined: ClusterConfig | None = None,
 ) -> Api:
-    """Start the agent, and wait until the cluster lists it as alive. Return its API, with the host's best token.
+    """Start the agent, and wait until it is ready. Return its API, with the host's best token.
 
     ``joined``: the configuration of a host that has joined earlier, and may have been locked out since.
     """

@@ -17,7 +17,7 @@ import pytest
 from cli.api.client import Api
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
-from tests.support.nodes.dev_agent import answers, typed
+from tests.support.nodes.dev_agent import answers, is_ready, typed
 from tests.support.ports import cluster_offset, free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
@@ -51,7 +51,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProce
     (directory / "agent.json").write_text(json.dumps(config))
     address = f"127.0.0.1:{config['ports']['http']}"
     with AgentProcess(directory / "log", "-dev", "-config-file", str(directory / "agent.json")) as process:
-        wait_until(lambda: answers(address), explain=process.log.read_text)
+        wait_until(lambda: is_ready(address), explain=process.log.read_text)
         yield process, address
 
 

@@ -27,6 +27,7 @@ from node.config.file import parse_config
 from node.security.tls import certificates as pki
 from tests.support.consul.foreign_clients import npm_home
 from tests.support.nodes.agent_process import AgentProcess
+from tests.support.nodes.dev_agent import is_ready
 from tests.support.nodes.processes import ROOT, need, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, Since, wait_until
@@ -75,10 +76,6 @@ class Guarded:
         name, _, port = self.hosts[host].partition(":")
         return consul.Consul(host=name, port=int(port), token=token or None)
 
-    def leads(self) -> bool:
-        """Whether there is a leader."""
-        return bool(Api(self.hosts["client-1"], wait_s=1.0).get("/v1/status/leader").json())
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
@@ -87,14 +84,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
         for name in made.hosts:
             agent = AgentProcess(made.directory / f"{name}.log", "-config", str(made.file), "-node", name)
             stack.callback(agent.end, signal.SIGKILL)
-
-        def up() -> bool:
-            try:
-                return made.leads()
-            except Exception:  # noqa: BLE001 - not there yet, in one of many ways
-                return False
-
-        wait_until(up, 60.0, explain=lambda: made.directory)
+        wait_until(lambda: all(map(is_ready, made.hosts.values())), explain=lambda: made.directory)
         told = made.lictor("acl", "bootstrap", "-json", token="")
         made.root = json.loads(told)["SecretID"]
         yield made

@@ -23,7 +23,7 @@ class Cluster:
         self.host, self._resolv = host, host.directory / "resolv.conf"
         self._resolv.write_text(f"nameserver {nameserver}\n")
         self.start("agent", *LICTOR, "agent", "-dev", "-bind", host.address, "-hcl", 'alt_domain = "alt.example"')
-        self.api("catalog/services", method="GET")  # it waits for the election, which a configuration entry does not
+        wait_until(host.agent_is_ready)
 
     def start(self, name: str, *command: str, **options: Any) -> subprocess.Popen[Any]:
         mount = "sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec "$@"', str(self._resolv)

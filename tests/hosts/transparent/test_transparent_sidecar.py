@@ -142,8 +142,7 @@ def mesh() -> Iterator[TransparentHost]:
         host.start(sys.executable, "-c", OUTSIDE, "api", "127.0.0.9", "8080")
         acl = f'acl {{ enabled = true default_policy = "deny" tokens {{ initial_management = "{ROOT_TOKEN}" }} }}'
         mesh.start("agent", outside.address, *LICTOR, "agent", "-dev", "-hcl", acl)
-        leader = "curl", "-sf", "-H", f"X-Consul-Token: {ROOT_TOKEN}", "-XPUT", "127.0.0.1:8500/v1/kv/ready"
-        wait_until(lambda: host.run(*leader, check=False).returncode == 0)
+        wait_until(host.agent_is_ready)
         mesh.api("acl/policy", {"Name": "web", "Rules": POLICY})
         token = mesh.api("acl/token", {"Policies": [{"Name": "web"}]})["SecretID"]
         mesh.api("config", {"Kind": "service-defaults", "Name": "web", "Mode": "transparent"})
