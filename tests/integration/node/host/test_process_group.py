@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from node.host.process_group import run_in_group
+from node.host.process_group import FREED_DESCRIPTORS_MAX, run_in_group
 from tests.support.nodes.processes import is_running
 from tests.support.promises import PATIENCE_S, eventually, wait_until
 from tests.support.timing.both_loops import both_loops
@@ -47,6 +47,23 @@ async def test_a_daemon_with_redirected_output_is_not_awaited():
     assert await run_in_group(["sh", "-c", script], PATIENCE_S / 6, on_output=output.extend, with_stderr=True) == 0
     assert is_running(int(output))
     os.kill(int(output), signal.SIGKILL)
+
+
+@both_loops
+async def test_the_copies_are_found_among_many_descriptors_without_listing_them(monkeypatch):
+    descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(FREED_DESCRIPTORS_MAX * 2)]
+    output = bytearray()
+    try:
+        with monkeypatch.context() as patch:
+            patch.delattr(os, "listdir")  # the event loop would wait for it
+            await run_in_group(
+                ["sh", "-c", "ls -l /proc/$$/fd"], PATIENCE_S, on_output=output.extend, with_stderr=True
+            )
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
+    pipe = output.partition(b" 1 -> ")[2].split()[0]
+    assert output.count(pipe) == 2
 
 
 @both_loops
