@@ -61,6 +61,21 @@ async def test_a_note_is_repaired_or_cut(tmp_path: Path, note: bytes) -> None:
         assert 0 < len(output) <= len(CUT.format(len(note)))
 
 
+@pytest.mark.parametrize("note", ["ж".encode() * 12_000, b"%D0%B6" * 12_000, b"x" * 900_000], ids=len)
+async def test_a_note_is_cut_to_fit_into_the_head(tmp_path: Path, note: bytes) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/check/register", {"Name": "job", "TTL": "1h"})
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
+        for verb, status in ((b"pass", "passing"), (b"warn", "warning")):  # the first hands the connection to aiohttp
+            writer.write(b"PUT /v1/agent/check/%b/job?note=%b HTTP/1.1\r\nHost: localhost\r\n\r\n" % (verb, note))
+            assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+            ((stored_status, output),) = await outputs(node)
+            assert stored_status == status
+            assert output.startswith(("ж" * 2000, "x" * 4000))
+        writer.close()
+        await writer.wait_closed()
+
+
 async def test_other_requests_stay_strict(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/agent/check/register", {"Name": "job", "TTL": "1h"})

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Literal
 
-from node.api.http.server.front.heartbeat_notes import with_encoded_note
+from node.api.http.server.front.heartbeat_notes import with_valid_note
 
 SINGLE_VALUED = frozenset(
     {b"content-length", b"content-location", b"content-range", b"content-type"}
@@ -77,6 +77,8 @@ class RequestStream:
                 break
             end = self._end(data)
             if not end:
+                if len(data) > BUFFERED_BYTES_MAX and self._next == "head":
+                    data = with_valid_note(data)
                 if len(data) <= BUFFERED_BYTES_MAX:
                     break
                 self._next = "unknown"
@@ -113,7 +115,7 @@ class RequestStream:
                 self._next = "trailers"
         elif part != b"\r\n":
             self._next, self._body = _body_framing(part)
-            return with_encoded_note(without_duplicates(part))
+            return with_valid_note(without_duplicates(part))
         return part
 
 
