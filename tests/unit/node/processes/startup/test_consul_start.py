@@ -25,14 +25,14 @@ GENERATED = ("tls/ca-key.pem", "tls/cluster.key", "tls/join.key", "tls/n1-key.pe
 
 def mode_after_start(directory: Path, name: str, mode: int) -> int:
     file = directory / name
-    file.parent.mkdir(exist_ok=True)
+    file.parent.mkdir(parents=True, exist_ok=True)
     file.touch()
     file.chmod(mode)
     GeneratedFiles(directory).make_keys_private("n1")
     return file.stat().st_mode & 0o777
 
 
-@pytest.mark.parametrize("name", GENERATED)
+@pytest.mark.parametrize("name", [*GENERATED, "data/n1/agent/leaves/web.json"])
 def test_a_generated_key_loses_the_access_of_the_agents_group(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
