@@ -108,6 +108,7 @@ def test_a_refused_or_aborted_migration_leaves_consul_as_it_was(pair: Pair) -> N
     gateway = {"Service": "gateway", "Kind": "mesh-gateway", "Port": 8443}
     pair.old.put("/v1/catalog/register", {"Node": "external", "Address": "192.0.2.1", "Service": gateway})
     pair.register("rejected", "\x1b")
+    pair.new.put("/v1/kv/own", b"value")
     refusal = pair.run("migrate", "run")
     assert "service rejected on shared: tag of service" in refusal
     pair.old.put("/v1/catalog/deregister", {"Node": "shared"})
@@ -115,7 +116,7 @@ def test_a_refused_or_aborted_migration_leaves_consul_as_it_was(pair: Pair) -> N
     assert "Lictor has keys" in refusal
     assert Lictor(pair.new).status().migration is None
     pair.old.put("/v1/catalog/deregister", {"Node": "external", "ServiceID": "gateway"})
-    pair.new.write("DELETE", "/v1/kv/ready")
+    pair.new.write("DELETE", "/v1/kv/own")
     pair.old.put("/v1/agent/service/register", {"Name": "scheduler"})
     wait_for(lambda: "" if pair.old.get("/v1/catalog/service/scheduler").json() else "not registered", WAIT_S)
     findings = pair.run("migrate", "check")
@@ -149,7 +150,6 @@ def test_a_refused_or_aborted_migration_leaves_consul_as_it_was(pair: Pair) -> N
 
 @pytest.mark.smoke
 def test_a_handover_that_fails_or_crashes_loses_nothing(pair: Pair) -> None:
-    pair.new.write("DELETE", "/v1/kv/ready")
     pair.old.put("/v1/catalog/register", {"Node": "external", "Address": "192.0.2.1", "Service": {"Service": "db"}})
     with pair.mirror():
         pair.synchronize()
@@ -183,7 +183,6 @@ def test_a_handover_that_fails_or_crashes_loses_nothing(pair: Pair) -> None:
 @pytest.mark.parametrize("crashes", [False, True])
 def test_the_command_hands_over_if_the_leader_has_no_job(pair: Pair, crashes: bool) -> None:
     """A migration that 0.6.0 has started has none."""
-    pair.new.write("DELETE", "/v1/kv/ready")
     pair.old.put("/v1/kv/key", b"value")
     consul, lictor = Consul([pair.old]), Lictor(pair.new)
     lictor.write(StartMigration(consul.for_agents()))
@@ -213,7 +212,6 @@ def test_consuls_connection_limit_is_named_before_and_when_it_is_reached(pair: P
         return sockets
 
     setting = "limits.http_max_conns_per_client"
-    pair.new.write("DELETE", "/v1/kv/ready")
     with ExitStack() as watches:
         watch(watches, pair.old, CONNECTIONS_MAX - 10)
         wait_for(lambda: "" if setting in pair.run("migrate", "check") else "not reported", WAIT_S)
