@@ -1,5 +1,7 @@
 """What holds at the instant at which a local command or a fault returns. No test waits after that."""
 
+from contextlib import closing
+
 import pytest
 
 from cli.api.client import Api
@@ -54,6 +56,15 @@ def test_a_node_is_alive_when_its_fault_has_ended(mesh, fault):
         await_failed(mesh, client)
         mesh.wait()  # it ignores a node that is down or cut off
     assert api_of(client).sessions.create({})["ID"]
+
+
+def test_a_wait_without_sidecars_needs_no_valid_token(tmp_path):
+    config = tmp_path / "cluster.toml"
+    config.write_text("[cluster]\nacl_enabled = true\n")
+    (tmp_path / "mesh").mkdir()
+    with closing(Mesh(tmp_path / "mesh", config, servers=1, clients=0)) as mesh:
+        assert mesh.run("kv get color -token unknown", check=False).returncode != 0
+        mesh.run("cluster wait -token unknown")
 
 
 @pytest.mark.mesh(servers=3, clients=0)
