@@ -35,7 +35,7 @@ MISTAKES = {
 def started_with(directory: Path, service: str, monkeypatch: pytest.MonkeyPatch) -> list[ConsulAgent]:
     """Return the configuration that ``lictor agent`` runs with, in a list that is empty if it does not start."""
     started: list[ConsulAgent] = []
-    monkeypatch.setattr(agent_consul, "_run", lambda agent, *_: started.append(agent))
+    monkeypatch.setattr(agent_consul, "_run", lambda args, agent, *_: started.append(agent))
     (directory / "web.json").write_text(f'{{"service": {{"name": "web", "port": 80, {service}}}}}')
     main(["agent", "-dev", "-config-dir", str(directory)])
     return started
