@@ -97,8 +97,12 @@ async def test_clients_wait_through_restarts_and_are_refused_once_a_start_fails(
 
 def handles_sigterm(pid: int) -> bool:
     process = Path(f"/proc/{pid}")
-    caught = int((process / "status").read_text().partition("SigCgt:")[2].split()[0], 16)
-    return b"-config-file" in (process / "cmdline").read_bytes() and bool(caught >> (signal.SIGTERM - 1) & 1)
+    try:
+        caught = int((process / "status").read_text().partition("SigCgt:")[2].split()[0], 16)
+        command = (process / "cmdline").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):  # it has ended since it was listed
+        return False
+    return b"-config-file" in command and bool(caught >> (signal.SIGTERM - 1) & 1)
 
 
 @pytest.mark.slow
