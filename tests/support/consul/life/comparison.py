@@ -171,7 +171,9 @@ class Comparison:
 
     def _compare_catalogs(self) -> None:
         def difference() -> str:
-            return self._difference(self._consul.catalog_state(), self._lictor.catalog_state())
+            # Consul removes a row that its agent has lost track of only at its next full sync, minutes later.
+            theirs = {name: row for name, row in self._consul.catalog_state().items() if name in self._state}
+            return self._difference(theirs, self._lictor.catalog_state())
 
         wait_until(difference, equals="", what="the difference between the catalogs")
 
