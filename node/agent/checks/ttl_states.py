@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from pathlib import Path
 
 import msgspec
 
-from node.agent.store import AgentStore
-from node.host.files import read_json_file
+from node.host.files import read_json_file, write_private
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
+
+log = logging.getLogger("lictor.agent.checks")
 
 SAVE_INTERVAL_S = 1.0
 """Applications may report many times a second. An agent crash loses at most this many seconds of updates."""
@@ -27,11 +29,15 @@ class TtlState(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class TtlStates:
-    """The updates by check id, and the file that they are saved in."""
+    """The updates by check id, and the file that they are saved in.
 
-    def __init__(self, path: Path, store: AgentStore) -> None:
+    The file is not written through `AgentStore`, because registrations would then wait for it on a slow disk.
+    """
+
+    def __init__(self, path: Path) -> None:
         self._path = path
-        self._store = store
+        self._has_failed = False
+        """Whether the last save has failed."""
         self._states: dict[str, TtlState] = {}
         self._changed = asyncio.Event()
         self._tasks = Tasks("TTL checks")
@@ -69,7 +75,16 @@ class TtlStates:
             await asyncio.sleep(SAVE_INTERVAL_S)
 
     async def _save(self) -> None:
-        await self._store.write_eventually(self._path, msgspec.json.encode(self._states))
+        """A save that fails is repeated in the next round."""
+        try:
+            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(self._states))
+        except OSError as error:
+            if not self._has_failed:
+                log.warning("cannot save the state of TTL checks in %s: %s", self._path, error)
+            self._has_failed = True
+            self._changed.set()
+        else:
+            self._has_failed = False
 
     def _load(self) -> dict[str, TtlState]:
         return read_json_file(self._path, dict[str, TtlState]) or {}

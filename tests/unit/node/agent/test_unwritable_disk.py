@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +13,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from node.agent.store import AgentStore
+from node.host import files
 from node.processes.startup.configured import ConfiguredAgent, read_registered
 from raftstate.model.values.input_warnings import WARNING_HEADER, WarningsTo
 from tests.support.api.http_api import Node, serving
@@ -112,14 +115,36 @@ async def test_other_requests_fail_and_change_nothing(tmp_path: Path) -> None:
     assert on_disk(tmp_path) == {"web", "service:web", "separate"}
 
 
-async def test_a_heartbeat_is_saved_later(tmp_path: Path) -> None:
+async def test_a_heartbeat_is_saved_later(tmp_path: Path, caplog) -> None:
     async with serving(tmp_path) as node:
         await node.put(REGISTER, WEB)
         with read_only():
             await node.put("/v1/agent/check/pass/service:web")
-            await eventually(lambda: node.agent.store.has_unsaved_changes)
+            await eventually(lambda: "cannot save the state of TTL checks" in caplog.text)
     async with serving(tmp_path) as node:
         assert node.agent.local.checks["service:web"].row.status == "passing"
+
+
+async def test_a_registration_does_not_wait_for_the_save_of_a_heartbeat(tmp_path: Path, monkeypatch) -> None:
+    is_saving, may_finish = threading.Event(), threading.Event()
+    replace = files._replace
+
+    def slow_replace(path, *arguments):
+        if path.name == "ttl-checks.json":
+            is_saving.set()
+            may_finish.wait()
+        replace(path, *arguments)
+
+    monkeypatch.setattr(files, "_replace", slow_replace)
+    async with serving(tmp_path) as node:
+        await node.put(REGISTER, WEB)
+        await node.put("/v1/agent/check/pass/service:web")
+        try:
+            await eventually(is_saving.is_set)
+            await asyncio.wait_for(node.put(REGISTER, {"Name": "db"}), 10)
+            assert "db" in on_disk(tmp_path)
+        finally:
+            may_finish.set()
 
 
 async def test_a_sidecar_starts(tmp_path: Path) -> None:
