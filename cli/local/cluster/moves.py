@@ -1,4 +1,4 @@
-"""Projects that were moved or copied. Their record still names the old file, which leads to the old data."""
+"""Projects that were moved or copied. Their record still names the old file, which points to the old data."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class IsCopy(CliError):
 
 
 def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
-    """Raise `IsCopy` if a directory's record leads to the data of the directory that it was copied from."""
+    """Raise `IsCopy` if a directory's record points to the data of the directory that it was copied from."""
     record = layout.record
     if record is None or _holds_data(layout, config):
         return
@@ -119,7 +119,7 @@ def has_moved(layout: Layout, file: Path, config: ClusterConfig) -> bool:
     if (record.directory and not is_same_file(Path(record.directory), layout.directory)) or _is_copy(layout):
         return True
     if _holds_data(layout, config) and layout.config.parent.exists():
-        return False  # any file would lead to this data, and the project's folder is still there
+        return False  # any file would resolve to this data, and the project's folder is still there
     is_other_project = any(_last_file(data_dir) == file.resolve() for data_dir in data_dirs)
     return not (layout.config.exists() or is_other_project)
 
