@@ -146,7 +146,7 @@ READS = [
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/operator/new-defaults", "/v1/operator/callers",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
-    "/v1/status/ready", "/v1/mesh/tokens", "/v1/connect/ca/external",
+    "/v1/mesh/tokens", "/v1/connect/ca/external", "/v1/operator/raft/rollbacks",
     "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
     "/v1/mesh/breakdown/web",
     "/v1/internal/ui/service-kinds", "/v1/peerings", "/v1/peering/eu", "/v1/exported-services",
@@ -169,6 +169,7 @@ EMPTY = [
     "/v1/mesh/external",
     "/v1/mesh/ports",
     "/v1/mesh/outside/web",
+    "/v1/status/ready",
 ]
 """Reads whose answer is empty, and is meant to be."""
 NOT_READ = {
