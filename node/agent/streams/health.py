@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
 from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
@@ -50,6 +51,8 @@ class StreamHealth:
         self._connected = connected
         self._grace: dict[str, asyncio.TimerHandle] = {}
         """By check id."""
+        self._after_grace: dict[str, Callable[[], None]] = {}
+        """By check id; see `after_grace`."""
         self._closed = False
 
     def opened(self, sidecar_id: str) -> None:
@@ -172,6 +175,8 @@ class StreamHealth:
         def expire() -> None:
             self._grace.pop(check_id, None)
             self._set_check(check_id, CRITICAL, "the sidecar has not connected since the agent started")
+            if (callback := self._after_grace.pop(check_id, None)) is not None:
+                callback()
 
         self._grace[check_id] = asyncio.get_running_loop().call_later(self._options.sidecar_grace_s, expire)
 
@@ -179,8 +184,16 @@ class StreamHealth:
         """Return whether the agent has just started, and still waits for this sidecar."""
         return stream_check_id(sidecar_id) in self._grace
 
+    def after_grace(self, sidecar_id: str, callback: Callable[[], None] | None) -> None:
+        """Set or remove the call to make if a sidecar's current grace period ends without a connection."""
+        check_id = stream_check_id(sidecar_id)
+        self._after_grace.pop(check_id, None)
+        if callback is not None and check_id in self._grace:
+            self._after_grace[check_id] = callback
+
     def end_grace(self, check_id: str) -> None:
         """End the grace period of a check."""
+        self._after_grace.pop(check_id, None)
         if (timer := self._grace.pop(check_id, None)) is not None:
             timer.cancel()
 

@@ -30,16 +30,15 @@ def claim_for_files(local: LocalState, service_ids: Collection[str], check_ids: 
 
 def removed_services(local: LocalState, configuration: Definitions) -> list[str]:
     """Return the IDs of services and sidecars. A sidecar comes after the services, since it goes with its own."""
-    defined = {service.service_id() for service in _services_in(configuration)}
+    defined = _service_ids(configuration)
     removed = [id for id, service in local.services.items() if service.owner is Owner.FILE and id not in defined]
     return sorted(removed, key=lambda id: local.services[id].row.proxy is not None)
 
 
 def removed_checks(local: LocalState, configuration: Definitions) -> list[str]:
     """Return the IDs of checks, except those that go when their service is replaced or removed."""
-    services = {service.service_id(): service for service in _services_in(configuration)}
-    defined = {check.check_id() for check in configuration.checks}
-    defined |= {check.check_id for service in services.values() for check in service.all_checks()}
+    services = _service_ids(configuration)
+    defined = _check_ids(configuration)
     handled = {*services, *removed_services(local, configuration)}
     return [
         id
@@ -47,6 +46,25 @@ def removed_checks(local: LocalState, configuration: Definitions) -> list[str]:
         if check.owner is Owner.FILE and id not in defined
         if check.standalone or check.row.service_id not in handled
     ]
+
+
+def kept_for_api(local: LocalState, before: Definitions, configuration: Definitions) -> list[str]:
+    """Describe what the files no longer define, but stays because the API has registered it last."""
+    services = sorted(_service_ids(before) - _service_ids(configuration))
+    checks = sorted(_check_ids(before) - _check_ids(configuration))
+    kept = [id for id in services if id in local.services and local.services[id].owner is Owner.API]
+    owned = (local.checks[id] for id in checks if id in local.checks and local.checks[id].owner is Owner.API)
+    others = [check.row.check_id for check in owned if check.row.service_id not in kept]
+    return [*(f"service {id}" for id in kept), *(f"check {id}" for id in others)]
+
+
+def _service_ids(configuration: Definitions) -> set[str]:
+    return {service.service_id() for service in _services_in(configuration)}
+
+
+def _check_ids(configuration: Definitions) -> set[str]:
+    separate = {check.check_id() for check in configuration.checks}
+    return separate | {check.check_id for service in _services_in(configuration) for check in service.all_checks()}
 
 
 def _services_in(configuration: Definitions) -> Iterator[ServiceDefinition]:

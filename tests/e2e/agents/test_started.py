@@ -154,3 +154,21 @@ def test_readiness_needs_no_token_and_a_denied_service_is_listed_once_its_token_
     created.took(15, "the listing of the denied service")
     with pytest.raises(Rejected):
         server.get("status/ready?dc=elsewhere")
+
+
+@pytest.mark.parametrize("was_allowed", [True, False])
+def test_a_denied_edit_replaces_only_a_definition_that_is_denied_too(pair, was_allowed):
+    acl = {"enabled": True, "default_policy": "deny"}
+    server, client = pair({"acl": acl | {"tokens": {"master": ROOT}}}, acl=acl)
+    secret = str(uuid.uuid4())
+    client.start(service={"id": "app", "name": "web", "port": 80, "token": ROOT if was_allowed else secret})
+    client.await_ready()
+    client.agent.end(signal.SIGTERM)
+    client.start(service={"id": "app", "name": "shop", "port": 81, "token": secret})
+    if was_allowed:
+        wait_until(lambda: client.get("agent/service/app")["Service"] == "web")
+        assert "service app in the configuration was rejected" in client.log.read_text()
+    else:
+        wait_until(lambda: "keeps its new definition" in client.log.read_text())
+        server.api.put("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "global-management"}]})
+    wait_until(lambda: ports_of(server.get("catalog/node/client")["Services"]) == [80 if was_allowed else 81])

@@ -9,12 +9,15 @@ from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from node.agent import store
 from node.agent.agent import LocalAgent
+from node.agent.catalog_rows import node_and_services
 from node.host.files import write_private_together
 from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.catalog import Check
+from raftstate.state.commands import CatalogRegister
 from tests.support.api.http_api import SigningBackend, TestCa, options, serving
 from tests.support.api.sidecar_stream import open_stream
 from tests.support.consul.agent_files import agent_of
@@ -35,10 +38,10 @@ async def listed(backend):
 
 
 @asynccontextmanager
-async def restarted(directory, backend, **changes):
+async def restarted(directory, backend, files=FILES, **changes):
     agent = LocalAgent(backend, options(directory, enable_script_checks=True, **changes), None, membership=None)
     configured = ConfiguredAgent(agent, backend, None)
-    await agent.start(lambda: configured.apply(FILES))
+    await agent.start(lambda: configured.apply(files))
     try:
         yield agent
     finally:
@@ -74,6 +77,45 @@ async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status)
 
     async with restarted(tmp_path, backend, sidecar_grace_s=1):
         await eventually(lambda: listed(backend), equals=before | {STREAM_CHECK: "critical"})
+    await backend.close()
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+async def test_a_sidecars_own_checks_apply_unless_it_reconnects(tmp_path, reconnects):
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    async with serving(tmp_path, backend=backend) as node:
+        await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+        stream = await open_stream(node, SIDECAR, REGISTRATION)
+        await stream.until(lambda known: known.get("Leaf"))
+    sidecar = {"check": {"id": "own", "ttl": "1h", "status": "passing"}}
+    files = agent_of({"service": {"name": "web", "port": 80, "connect": {"sidecar_service": sidecar}}}, dev=True)
+    async with restarted(tmp_path, backend, files, sidecar_grace_s=1) as agent:
+        assert "own" not in agent.local.checks
+        if reconnects:
+            agent.streams.health.opened(SIDECAR)
+            await asyncio.sleep(1.2)  # nothing happens at the end of the grace period
+        expected = {STREAM_CHECK, f"{STREAM_CHECK}:alias"} if reconnects else {"own"}
+        await eventually(lambda: listed(backend), equals=dict.fromkeys(expected, "passing"))
+    await backend.close()
+
+
+@pytest.mark.parametrize(("tag", "expected"), [("v1", "overridden"), ("v2", "v2")])
+async def test_overridden_tags_stay_unless_the_file_has_changed(tmp_path, tag, expected):
+    def files(tag):
+        return agent_of({"service": {"name": "web", "tags": [tag], "enable_tag_override": True}}, dev=True)
+
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    async with restarted(tmp_path, backend, files("v1")) as agent:
+        await agent.sync.synced.wait()
+        node = agent.sync._node_row()
+        overridden = replace(agent.local.services["web"].row, tags=("overridden",))
+    (await backend.apply(CatalogRegister(node=node, service=overridden))).unwrap()
+    async with restarted(tmp_path, backend, files(tag)) as agent:
+        await agent.sync.synced.wait()
+        assert agent.local.services["web"].row.tags == (expected,)
+        await eventually(lambda: node_and_services(agent.sync._catalog)[1]["web"].tags, equals=(expected,))
     await backend.close()
 
 

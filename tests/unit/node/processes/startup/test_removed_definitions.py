@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from node.processes.startup.configured import ConfiguredAgent, read_registered
+from raftstate.model.values.input_warnings import WarningsTo
 from tests.support.api.http_api import Node, serving
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, open_stream
 from tests.support.consul.agent_files import agent_of
@@ -54,6 +55,20 @@ async def test_what_the_api_has_registered_last_stays_also_after_a_restart(tmp_p
         await node.put("/v1/agent/check/deregister/b")
     async with serving(tmp_path) as node:
         assert await load(node) == {APP, "a", "d"}
+
+
+async def test_a_reload_names_what_stays_because_of_the_api(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        configured = ConfiguredAgent(node.agent, node.backend, None)
+        await configured.apply(agent_of({"services": [IN_MESH, {"name": "db", "check": ttl("a")}]}, dev=True))
+        await node.put(REGISTER, IN_MESH)
+        await node.put(REGISTER, {"Name": "db", "Checks": [from_api("a"), from_api("never-in-a-file")]})
+        for expected in ([f"service {APP}", f"service {SIDECAR}", "check a"], []):
+            warnings = []
+            with WarningsTo(warnings.append):
+                await configured.apply(agent_of({"service": {"name": "db"}}, dev=True))
+            assert [text.partition(" is no longer in the configuration")[0] for text in warnings] == expected
+        await configured.close()
 
 
 async def test_a_file_takes_a_service_back_but_not_the_apis_checks_and_sidecar(tmp_path: Path) -> None:
