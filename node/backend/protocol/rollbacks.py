@@ -27,7 +27,7 @@ class Rollback(Wire, frozen=True):
     """The ID of the cluster that had that state; empty if it is unknown."""
     to_cluster: str
     id: str = ""
-    """Distinguishes two restores of one backup."""
+    """Distinguishes two restores of one backup; empty for a recovery."""
 
 
 class Rollbacks(Wire, frozen=True):
@@ -63,6 +63,11 @@ def last_common_index(backup: Rollbacks, backup_index: int, current: Rollbacks) 
     if None in origins or len(origins) > 1:
         return None
     return min([backup_index, *(item.kept_index for item in (*own.rollbacks, *other.rollbacks))])
+
+
+def has_other_restore(backup: Rollbacks, current: Rollbacks) -> bool:
+    """Whether the cluster has had a restore that the backup does not know."""
+    return any(rollback.id for rollback in _not_in(current, backup).rollbacks)
 
 
 def _not_in(state: Rollbacks, other: Rollbacks) -> Rollbacks:

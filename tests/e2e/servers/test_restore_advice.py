@@ -41,6 +41,9 @@ class Operator:
 
     async def set_default(self, action):
         await self.run("settings set", "default_intention_policy", action)
+        await self.await_settings()
+
+    async def await_settings(self):
         stored = stored_settings(self.dc.servers[SERVER].core.store()).rows
         indexes = {row.modify_index for row in stored}
 
@@ -60,6 +63,7 @@ class Operator:
         await self.run("snapshot save", self.directory / "newer.snap")
         if how == "restore":
             await self.run("snapshot restore", self.directory / "older.snap")
+            await self.await_settings()
             return
         await self.dc.stop(SERVER)
         raft = self.node.data_dir / "raft"
@@ -113,7 +117,16 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
         "lictor intentions create -replace -deny -from cron -to api",
         "lictor intentions delete -from early -to api",
     ]
-    assert "widened" not in said
+    if how == "restore":  # it may have taken those changes back on purpose
+        dropped = said.partition("that an earlier restore has dropped: ")[2].partition(". ")[0]
+        assert [
+            name
+            for name in ("batch", "policy/late", "policy/widened", "late => api", "default_")
+            if name not in dropped
+        ] == []
+        assert not any(name in dropped for name in ("early", "cron", "leaked"))
+    else:
+        assert "widened" not in said
     assert "has also dropped the writes that followed the snapshot" in said
 
     await operator.set_default("deny")
