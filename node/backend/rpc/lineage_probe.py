@@ -15,8 +15,11 @@ async def probe_lineage(
     connection: ClientConnection, refused: Lineage = (), *, has_moved: bool = False
 ) -> HeartbeatReply:
     """Return what the server would tell its own agents. See `Heartbeat` for the rest. Raises NodeError."""
-    request = encode(Heartbeat(node_id=PROBE_NODE_ID, refused=refused, has_moved=has_moved))
-    return decode(await connection.call(HEARTBEAT, request, TIMEOUT_S), HeartbeatReply)
+    if has_moved:
+        heartbeat = Heartbeat(node_id=PROBE_NODE_ID, refused_after_move=refused)
+    else:
+        heartbeat = Heartbeat(node_id=PROBE_NODE_ID, refused=refused)
+    return decode(await connection.call(HEARTBEAT, encode(heartbeat), TIMEOUT_S), HeartbeatReply)
 
 
 def reported_lineage(reply: HeartbeatReply) -> Lineage:

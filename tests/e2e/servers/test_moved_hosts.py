@@ -208,6 +208,20 @@ def test_a_host_with_a_certificate_from_a_cluster_with_any_rule_needs_its_tls_de
     assert host.until(lambda: production.get("/v1/catalog/service/shop"))[0]["ID"] != node_id
 
 
+@pytest.mark.parametrize("release", [None, V0_12])
+def test_a_moved_host_leaves_the_hosts_that_join_later_guarded(agents, servers, release):
+    host = with_certificate(started_in(servers("staging", **RULES["default"]), agents("host")))
+    production = servers("production")
+    production.program = command(released(release), "-m", "cli") if release else LICTOR
+    production.start()
+    host.start(**production.joining())
+    host.finding("node-refuses-cluster")
+    later = agents("later")
+    later.start(**production.joining())
+    later.follows(production)
+    later.until(lambda: later.lineage()["is_guarded"])
+
+
 def test_a_host_with_a_certificate_from_a_cluster_without_rules_moves_unaided(agents, servers):
     host = with_certificate(started_in(servers("staging"), agents("host")))
     production = servers("production")
