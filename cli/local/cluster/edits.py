@@ -15,13 +15,22 @@ from cli.local.cluster.layout import Layout, tables_of
 from cli.local.cluster.members import deleted_nodes
 from cli.local.cluster.workloads import workloads_of
 from cli.terminal.input.files import files_in
-from node.config.local_cluster import WORKLOAD_TABLES, nodes_in
+from node.config.local_cluster import WORKLOAD_TABLES, Tables, nodes_in
 
 
 def digests(layout: Layout) -> dict[str, str]:
     """Return a digest of each table, such as ``[services.api]``, and of each mesh file by its absolute path."""
+    parts = table_digests(tables_of(layout.config))
+    for file in _mesh_files(layout):
+        with suppress(OSError):
+            parts[os.path.abspath(file)] = hashlib.sha256(file.read_bytes()).hexdigest()
+    return parts
+
+
+def table_digests(file: Tables) -> dict[str, str]:
+    """Return the `digests` of a file's tables."""
     parts: dict[str, bytes] = {}
-    for key, value in tables_of(layout.config).items():
+    for key, value in file.items():
         if key == "nodes":
             tables = {f"{key}.{name}": table for name, table in nodes_in(value)}
         elif key in ("services", "gateways"):
@@ -29,9 +38,6 @@ def digests(layout: Layout) -> dict[str, str]:
         else:
             tables = {key: value}
         parts |= {f"[{name}]": msgspec.json.encode(table, order="sorted") for name, table in tables.items()}
-    for file in _mesh_files(layout):
-        with suppress(OSError):
-            parts[os.path.abspath(file)] = file.read_bytes()
     return {name: hashlib.sha256(content).hexdigest() for name, content in parts.items()}
 
 

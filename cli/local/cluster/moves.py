@@ -13,10 +13,13 @@ from msgspec.structs import replace
 from cli.api.local_file import stored_nodes
 from cli.api.other_clusters import pid_file_of
 from cli.errors import CliError, UserFacingError
+from cli.local.cluster.edits import table_digests
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import shares_claim
 from cli.local.cluster.processes import Process
 from cli.local.cluster.record import Record
+from node.config.local_cluster import Tables
+from node.host.data_dir import DataDir
 from node.host.directory import StateDirectory
 from node.host.files import is_same_file
 
@@ -106,8 +109,11 @@ def _is_copy(layout: Layout) -> bool:
     return False
 
 
-def has_moved(layout: Layout, file: Path, config: ClusterConfig) -> bool:
-    """Whether a file is the recorded one after a move or in a copy: it has the same name, and the nodes' data."""
+def has_moved(layout: Layout, file: Path, tables: Tables, config: ClusterConfig) -> bool:
+    """Whether a file is the recorded one after a move or in a copy.
+
+    It must have the same name and the nodes' data, and belong to the same project.
+    """
     record = layout.record
     if record is None or file.name != layout.config.name:
         return False
@@ -116,12 +122,31 @@ def has_moved(layout: Layout, file: Path, config: ClusterConfig) -> bool:
     data_dirs = [node.data_dir for name, node in config.nodes.items() if name in layout.started_nodes]
     if (layout.started_nodes and not data_dirs) or not set(data_dirs) <= set(stored_nodes(config)):
         return False
+    is_other_project = any(_last_file(data_dir) == file.resolve() for data_dir in data_dirs)
+    has_brought_data = bool(data_dirs) and _locates_data(layout, config) and not is_other_project
+    if not (has_brought_data or _has_same_place(layout, record, file) or _has_same_tables(record, tables)):
+        return False
     if (record.directory and not is_same_file(Path(record.directory), layout.directory)) or _is_copy(layout):
         return True
     if _holds_data(layout, config) and layout.config.parent.exists():
         return False  # any file would resolve to this data, and the project's folder is still there
-    is_other_project = any(_last_file(data_dir) == file.resolve() for data_dir in data_dirs)
     return not (layout.config.exists() or is_other_project)
+
+
+def _locates_data(layout: Layout, config: ClusterConfig) -> bool:
+    """Whether the file decides where the data is. Otherwise the cluster's directory supplies it to any file."""
+    return not (layout.placement.has_own_data and is_same_file(config.data_dir, layout.directory / "data"))
+
+
+def _has_same_place(layout: Layout, record: Record, file: Path) -> bool:
+    """Whether a file has the path of the recorded one, relative to the cluster's directory."""
+    return bool(record.directory) and is_same_file(file, _twin(layout.config, layout, Layout(Path(record.directory))))
+
+
+def _has_same_tables(record: Record, tables: Tables) -> bool:
+    """Whether a file declares what was last applied."""
+    applied = {name: digest for name, digest in (record.applied or {}).items() if name.startswith("[")}
+    return record.applied is not None and applied == table_digests(tables)
 
 
 def require_stopped(layout: Layout, config: ClusterConfig) -> None:
@@ -136,6 +161,11 @@ def require_stopped(layout: Layout, config: ClusterConfig) -> None:
             raise CliError(
                 f"the cluster in {owner.directory} uses {node.data_dir}. "
                 f"First: lictor cluster down{owner.dir_argument}"
+            )
+        if DataDir(node.data_dir).is_locked():  # unlike a pid, a lock is visible from another pid namespace
+            raise CliError(
+                f"nothing was changed, because {node.name} still runs with {node.data_dir}, perhaps in a container. "
+                "First stop the cluster where it was started"
             )
 
 

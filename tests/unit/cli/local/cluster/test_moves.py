@@ -11,7 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from cli.api.local_nodes import process_stat
-from cli.errors import UsageError
+from cli.errors import CliError, UsageError
+from cli.local.cluster.edits import digests
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.members import remember
 from cli.local.cluster.moves import IsCopy, require_no_copy
@@ -20,6 +21,7 @@ from cli.local.cluster.record import write_record
 from cli.local.cluster.user_config import add_services, adopt
 from node.config.local_cluster import Placement
 from node.config.state_ownership import open_data_dir
+from node.host.data_dir import DataDir
 
 
 def project(folder, placement=None):
@@ -52,6 +54,75 @@ def test_another_projects_file_does_not_take_over_a_directory_that_holds_its_dat
     hidden.rename(shop.config)
     store = (tmp_path / "shop").rename(tmp_path / "store")
     adopt(Layout(store / "lictor-data"), store / "cluster.toml")
+
+
+def cluster_beside(folder):
+    """Return a stopped cluster whose directory holds its data, and is outside the project's folder."""
+    folder.mkdir(parents=True)
+    (folder / "cluster.toml").write_text('[nodes.server-1]\nrole = "server"\n[services.web]')
+    layout = Layout(folder.parent / "lictor-data")
+    adopt(layout, folder / "cluster.toml", Placement(has_own_data=True))
+    write_record(layout.record_file, replace(layout.record, applied=digests(layout)))
+    remember(layout, ["server-1"])
+    config = layout.load()
+    open_data_dir(config, config.nodes["server-1"]).close()
+    return layout
+
+
+@pytest.mark.parametrize("change", ["missing folder", "record of 0.12", "renamed parent"])
+def test_another_projects_file_is_not_taken_for_a_moved_one(tmp_path, change):
+    layout = cluster_beside(tmp_path / "work/shop")
+    blog = project(tmp_path / "blog")
+    if change == "renamed parent":
+        layout = Layout((tmp_path / "work").rename(tmp_path / "play") / "lictor-data")
+    else:
+        shutil.rmtree(tmp_path / "work/shop")
+    if change == "record of 0.12":
+        write_record(layout.record_file, replace(layout.record, directory=""))
+    before = layout.record
+    with pytest.raises(UsageError, match="was started from"):
+        adopt(layout, blog.config)
+    assert layout.record == before
+
+
+def test_a_file_that_has_moved_alone_is_recognized_by_its_tables(tmp_path, capsys):
+    layout = cluster_beside(tmp_path / "shop")
+    old = layout.config
+    file = (tmp_path / "shop").rename(tmp_path / "store") / "cluster.toml"
+    file.write_text(f"# The store\n{file.read_text()}")
+    adopt(layout, file)
+    assert layout.config == file
+    assert f"now uses {file} instead of {old}" in capsys.readouterr().err
+    adopt(layout, file)
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_moved_with", ["directory", "data"])
+def test_an_edited_file_is_recognized_by_what_has_moved_with_it(tmp_path, capsys, has_moved_with):
+    if has_moved_with == "directory":
+        layout = cluster_beside(tmp_path / "work/shop")
+    else:
+        layout = project(tmp_path / "work")
+        write_record(layout.record_file, replace(layout.record, directory=""))
+    file = tmp_path / "play" / layout.config.relative_to(tmp_path / "work")
+    layout = Layout((tmp_path / "work").rename(tmp_path / "play") / "lictor-data")
+    file.write_text(f"{file.read_text()}\n[services.api]")
+    adopt(layout, file)
+    assert f"now uses {file}" in capsys.readouterr().err
+
+
+def test_a_cluster_that_runs_in_another_pid_namespace_is_not_moved(tmp_path):
+    project(tmp_path / "app")
+    folder = (tmp_path / "app").rename(tmp_path / "shop")
+    layout = Layout(folder / "lictor-data")
+    before = layout.record
+    with closing(DataDir(layout.directory / "server-1")) as data:
+        data.open()
+        data.pid_file.write_text("1")
+        with pytest.raises(CliError, match="server-1 still runs"):
+            adopt(layout, folder / "cluster.toml")
+    assert layout.record == before
+    adopt(layout, folder / "cluster.toml")
 
 
 @pytest.mark.parametrize("lost", ["name", "data"])
