@@ -11,12 +11,14 @@ from pathlib import Path
 
 from cli.api.client import API_FLAGS
 from cli.api.local_nodes import cluster_dir_flag
-from cli.commands.local.selection import TOKEN_FLAGS, federation_of, supervisor_of
+from cli.commands.local.selection import TOKEN_FLAGS, federation_of, layout_of, supervisor_of, usable
 from cli.commands.observe.monitor import on_local_node, show_agent_log, show_log, split_lines
 from cli.errors import UsageError
 from cli.local.cluster.datacenters import Target, full_name
 from cli.local.cluster.log_lines import RANKS, fields_of, rank_of
+from cli.local.cluster.moves import IsCopy
 from cli.local.cluster.processes import DEAD
+from cli.local.cluster.supervisor import complete_name, log_tail
 from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import LEVELS, log_flags
 from cli.terminal.output import echo
@@ -50,15 +52,30 @@ def logs(args: Args) -> None:
     level = args.text("log-level", "trace").lower()
     if level not in RANKS:
         raise UsageError(f"lictor cluster logs: -log-level must be one of {', '.join(LEVELS)}")
-    supervisor, name = _target(args)
+    try:
+        supervisor, name = _target(args)
+    except IsCopy:
+        _show_file(args, _copied_log(args), level)
+        return
     path = supervisor.layout.log(name)
     process = supervisor.process(name)
     if name in supervisor.names and process and process.state() != DEAD and not process.writes_to(path):
         api = supervisor.api(name, args.seconds("wait", DEFAULT_WAIT_S))
         show_log(api, args, level=level, lines=LINES)  # lictor agent has started it
         return
+    _show_file(args, path, level)
+
+
+def _copied_log(args: Args) -> Path:
+    """Return a log in a copy of a cluster's directory. A copy has no supervisor, which would act on the original."""
+    layout = usable(layout_of(args))
+    names = [*layout.load().nodes, *(workload.name for workload in layout.workloads)]
+    return layout.log(complete_name(args.positional[0], names))
+
+
+def _show_file(args: Args, path: Path, level: str) -> None:
     position = path.stat().st_size if path.exists() else 0
-    tail = (line for line in supervisor.log_tail(name, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])
+    tail = (line for line in log_tail(path, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])
     for line in deque(tail, maxlen=args.number("lines", LINES)):
         _print(args, line)
     for line in split_lines(_new_bytes(path, position)) if args.boolean("follow") else ():

@@ -19,6 +19,7 @@ from cli.local.cluster.moves import IsCopy, require_no_copy
 from cli.local.cluster.processes import Process
 from cli.local.cluster.record import write_record
 from cli.local.cluster.user_config import add_services, adopt
+from cli.main import main
 from node.config.local_cluster import Placement
 from node.config.state_ownership import open_data_dir
 from node.host.data_dir import DataDir
@@ -123,6 +124,24 @@ def test_a_cluster_that_runs_in_another_pid_namespace_is_not_moved(tmp_path):
             adopt(layout, folder / "cluster.toml")
     assert layout.record == before
     adopt(layout, folder / "cluster.toml")
+
+
+@pytest.mark.parametrize("has_original", [True, False])
+def test_the_logs_of_a_saved_directory_can_be_read(tmp_path, capsys, has_original):
+    layout = project(tmp_path / "shop")
+    layout.log("server-1").parent.mkdir(exist_ok=True)
+    layout.log("server-1").write_text("saved\n")
+    saved = shutil.copytree(layout.directory, tmp_path / "shop/failed-run")
+    files = sorted(saved.rglob("*"))
+    layout.log("server-1").write_text("later\n")
+    config = layout.load()
+    with closing(open_data_dir(config, config.nodes["server-1"])):  # a running node, which the copy must not adopt
+        if not has_original:
+            shutil.rmtree(layout.directory)
+        assert main(["cluster", "logs", "-dir", str(saved), "server"]) == 0
+        assert capsys.readouterr().out == "saved\n"
+        assert main(["cluster", "logs", "-dir", str(saved), "api"]) == 2
+    assert sorted(saved.rglob("*")) == files
 
 
 @pytest.mark.parametrize("lost", ["name", "data"])
