@@ -19,6 +19,7 @@ from cli.local.cluster.log_lines import RANKS, fields_of, rank_of
 from cli.local.cluster.moves import IsCopy
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import complete_name, log_tail
+from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import LEVELS, log_flags
 from cli.terminal.output import echo
@@ -74,6 +75,7 @@ def _copied_log(args: Args) -> Path:
 
 
 def _show_file(args: Args, path: Path, level: str) -> None:
+    stop_on_sigterm()
     position = path.stat().st_size if path.exists() else 0
     tail = (line for line in log_tail(path, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])
     for line in deque(tail, maxlen=args.number("lines", LINES)):

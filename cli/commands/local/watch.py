@@ -15,6 +15,7 @@ from cli.commands.local.tables import NODE_COLUMNS, node_row
 from cli.errors import UserFacingError
 from cli.local.cluster.events import Event, Observation, events_between
 from cli.local.cluster.supervisor import NodeStatus, Supervisor, leader_among
+from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.output import Styled, echo
 from cli.terminal.screen import live_table, plain_text, show_live
 
@@ -43,6 +44,7 @@ def watch(supervisors: Sequence[Supervisor], *, as_json: bool) -> None:
         lines: deque[str] = deque(maxlen=EVENTS_MAX)
         show_live(lambda: frames, lambda frame, height: _render(frame, lines, height))
         return
+    stop_on_sigterm()
     with suppress(KeyboardInterrupt):
         for frame in frames:
             for line in _json_lines(frame) if as_json else frame.lines():

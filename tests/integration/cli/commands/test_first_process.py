@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from cli.local.cluster.layout import Layout, Plan, write_plan
 from tests.support.api.fake_agent import LICTOR_VERSION, agent
 from tests.support.nodes.agent_process import LICTOR
 from tests.support.promises import PATIENCE_S, wait_until
@@ -46,6 +47,20 @@ def test_sigterm_stops_it(words: tuple[str, ...]) -> None:
     with as_pid_1(*words) as (container, command):
         command.terminate()
         assert container.wait(PATIENCE_S) == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("words", [("logs", "-f", "server-1"), ("status", "-watch")], ids=lambda words: words[0])
+def test_sigterm_stops_a_command_that_follows_a_local_cluster(tmp_path: Path, words: tuple[str, ...]) -> None:
+    write_plan(Layout(tmp_path), Plan(1, 0))
+    command = ["unshare", "--pid", "--mount-proc", "--kill-child", *LICTOR, "cluster", *words, "-dir", str(tmp_path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as container:
+        try:
+            assert container.stdout is not None
+            assert container.stdout.readline()
+            psutil.Process(container.pid).children()[0].terminate()
+            assert container.wait(PATIENCE_S) == 128 + signal.SIGTERM
+        finally:
+            container.kill()
 
 
 def test_a_watch_waits_for_its_running_handler(tmp_path: Path) -> None:
