@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from typing import Any, Unpack
 
-from cli.api.connection import AGENT, CONNECTION_FLAGS, basic_auth, resolve_token, setting, tls_settings, wants_https
+from cli.api.connection import (
+    AGENT,
+    CONNECTION_FLAGS,
+    basic_auth,
+    is_app_default,
+    resolve_token,
+    setting,
+    tls_settings,
+    wants_https,
+)
 from cli.api.host_defaults import is_host_agent, trusted_address
-from cli.api.local_nodes import advice_if_dead, resolve_address
+from cli.api.local_nodes import advice_if_dead, resolve_address, with_fallback
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import note
@@ -60,7 +69,7 @@ class Api(ApiClient):
         if len(query) > 1:
             raise UsageError("-stale and -consistent are mutually exclusive; use only one")
         given = setting(args, "http-addr")
-        address = resolve_address(given)
+        address = resolve_address(with_fallback(given) if is_app_default(args) else given)
         advice = advice_if_dead(given, address) or UNREACHABLE_ADVICE
         if is_host_agent(given):
             address = trusted_address()

@@ -19,6 +19,8 @@ from raftstate.model.reason_codes import PERMISSION_DENIED
 
 AGENT = "agent"
 """The help group of the flags below, which every command that contacts an agent accepts."""
+APP_AGENT_VARIABLE = "LICTOR_APP_AGENT"
+"""Repeats ``CONSUL_HTTP_ADDR`` if a local cluster has set that for an app, and the user has not."""
 _CREDENTIAL = re.compile(r"[\x21-\x7e]+")
 
 CONNECTION_FLAGS = (
@@ -47,6 +49,12 @@ _VARIABLES = {flag.name: flag.variable for flag in CONNECTION_FLAGS}
 def setting(args: Args, flag: str) -> str:
     """Return the value of a connection flag, or else of its environment variable."""
     return args.text(flag) or _variable(_VARIABLES[flag])[1]
+
+
+def is_app_default(args: Args) -> bool:
+    """Whether the agent's address is the one that a local cluster has given to its app."""
+    default = ("CONSUL_HTTP_ADDR", os.environ.get(APP_AGENT_VARIABLE))
+    return not args.text("http-addr") and _variable("HTTP_ADDR") == default
 
 
 def _variable(suffix: str) -> tuple[str, str]:

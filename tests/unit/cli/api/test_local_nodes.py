@@ -1,4 +1,4 @@
-"""A command that cannot reach a node of the local cluster names a command that starts it."""
+"""What a command does about a dead node of the local cluster: it uses another, or says how to start it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ import os
 
 import pytest
 
+from cli.api import local_nodes
+from cli.api.client import Api
 from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address, process_stat
+from cli.terminal.flags import Args
 
 ADDRESSES = {"client-1": "127.0.0.1:8500", "server-1": "127.0.0.1:8520"}
 
@@ -51,3 +54,33 @@ def test_with_several_datacenters_the_command_names_the_datacenter(directory):
     assert advice("client-1", directory).endswith("lictor cluster start client-1.dc1")
     assert advice("server-1.dc2", directory).endswith("lictor cluster start server-1.dc2")
     assert advice("client-1.dc2", directory) == ""
+
+
+CLIENT = ADDRESSES["client-1"]
+SERVER = ADDRESSES["server-1"]
+
+
+@pytest.mark.parametrize(
+    ("running", "isolated", "variables", "flags", "expected"),
+    [
+        (["client-1", "server-1"], "", {}, {}, SERVER),
+        (["client-1"], "", {}, {}, CLIENT),
+        (["client-1", "server-1"], "server-1", {}, {}, CLIENT),
+        ([], "", {}, {}, SERVER),
+        (["client-1"], "", {"LICTOR_APP_AGENT": ""}, {}, SERVER),
+        (["client-1"], "", {"LICTOR_HTTP_ADDR": SERVER}, {}, SERVER),
+        (["client-1"], "", {}, {"http-addr": SERVER}, SERVER),
+        (["client-1"], "", {"CONSUL_HTTP_ADDR": "127.0.0.1:1"}, {}, "127.0.0.1:1"),
+        (["client-1"], "", dict.fromkeys(("CONSUL_HTTP_ADDR", "LICTOR_APP_AGENT"), "127.0.0.1:1"), {}, "127.0.0.1:1"),
+    ],
+)
+def test_an_app_falls_back_from_its_agent_unless_the_user_chose_it(
+    directory, monkeypatch, running, isolated, variables, flags, expected
+):
+    write_cluster(directory, *running)
+    (directory / local_nodes.PARTITION_FILE).write_text(isolated)
+    monkeypatch.setattr(local_nodes, "is_listening", lambda address: True)
+    defaults = {"LICTOR_HTTP_ADDR": "", "CONSUL_HTTP_ADDR": SERVER, "LICTOR_APP_AGENT": SERVER}
+    for name, value in (defaults | variables).items():
+        monkeypatch.setenv(name, value)
+    assert Api.of(Args(flags, [], [])).address == expected
