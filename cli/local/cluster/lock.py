@@ -22,7 +22,9 @@ _CREDENTIALS = struct.Struct("3i")
 
 @contextmanager
 def locked(layout: Layout) -> Iterator[bool]:
-    """Wait for the directory's lock, and hold it. Yield False without it if its holder may wait for this process.
+    """Wait for the directory's lock, and hold it. Go on without it if its holder may wait for this process.
+
+    Yield whether this command may wait for the starts of other commands, because none of them waits for it.
 
     The lock is a name in Linux's abstract socket namespace. So it needs no directory, and ends with its process.
     """
@@ -31,12 +33,12 @@ def locked(layout: Layout) -> Iterator[bool]:
         holder = None
         while not _take(lock, name):
             if holder is None and (holder := _holder(name)) is not None:
-                if _descends_from(holder) or _is_starting_app(layout):
+                if descends_from(holder) or _is_starting_app(layout):
                     yield False
                     return
                 note(f"Waiting for another command (pid {holder}) that changes the cluster in {layout.directory} …")
             time.sleep(_POLL_S)
-        yield True
+        yield not _is_starting_app(layout)
 
 
 def _is_starting_app(layout: Layout) -> bool:
@@ -70,7 +72,8 @@ def _holder(name: str) -> int | None:
     return None
 
 
-def _descends_from(pid: int) -> bool:
+def descends_from(pid: int) -> bool:
+    """Whether a process is an ancestor of this one."""
     import psutil
 
     return any(parent.pid == pid for parent in psutil.Process().parents())

@@ -5,6 +5,7 @@ A process has a file from its start until it is ready, or has failed to become r
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import suppress
 
@@ -23,6 +24,8 @@ class Start(msgspec.Struct, frozen=True):
     """A node's HTTP address. After an edit, the node is not where the file says."""
     log_offset: int = 0
     """Where a workload's output begins in its log."""
+    command_pid: int = msgspec.field(default_factory=os.getpid)
+    """The command that began it, and that runs the workload's ``ready`` command."""
 
 
 def record_start(layout: Layout, name: str, start: Start) -> None:

@@ -122,11 +122,13 @@ meta = {{ n = "{{replica}}" }}
             variable(f"api-{number}.app") == variable(f"api-{number}.ready") == [status[f"client-{number}"]["http"]]
         )
     assert not variable("api-1.app", "LICTOR_HTTP_ADDR")
+    assert variable("api-1.app", "LICTOR_APP_AGENT") == variable("api-1.app")
     assert variable("chosen-1.app") == [""]
 
     monkeypatch.setenv("CONSUL_HTTP_ADDR", status["server-1"]["http"])
     project.run("cluster restart api-1")
     assert variable("api-1.app") == [status["server-1"]["http"]]
+    assert not variable("api-1.app", "LICTOR_APP_AGENT")
 
 
 def test_a_service_that_an_app_adds_gets_its_own_agent(project, monkeypatch):
@@ -221,6 +223,49 @@ def test_an_app_can_run_add_and_up_while_up_waits_for_it(project, script):
     write(project, WAITING.replace("sleep 600", "sh app.sh"))
     project.run(UP)
     assert project.status()["cache-1"]["state"] == "running"
+
+
+def test_an_add_that_waits_for_its_service_holds_up_no_other_add(project):
+    write(project)
+    project.run(UP)
+    (project.directory / "db.toml").write_text(WAITING + WORKER)
+    (project.directory / "cache.toml").write_text("[services.cache]\ncommand = \"sh -c 'touch go; exec sleep 600'\"")
+    with background(project, "cluster add db.toml") as first:
+        wait_until((project.directory / "asked").exists, explain=first.output.read_text)
+        with background(project, "cluster add db.toml") as repeated:
+            project.run("cluster add cache.toml")
+            assert [job.wait(PATIENCE_S) for job in (first, repeated)] == [0, 0]
+    assert (project.directory / "starts").read_text() == "started\n"
+    assert {project.status()[name]["state"] for name in ("db-1", "worker-1", "cache-1")} == {"running"}
+
+
+def test_a_failed_add_keeps_what_was_added_meanwhile(project):
+    write(project)
+    project.run(UP)
+    (project.directory / "db.toml").write_text(WAITING)
+    (project.directory / "cache.toml").write_text("[services.cache]")
+    with background(project, "cluster add db.toml") as first:
+        wait_until((project.directory / "asked").exists, explain=first.output.read_text)
+        project.run("cluster add cache.toml")
+        project.run("cluster kill db")
+        assert first.wait(PATIENCE_S) == 1
+    record = Layout(project.directory / "lictor-data").record
+    assert [item.service for item in record.workloads] == list(record.placement.added_services) == ["cache"]
+
+
+@pytest.mark.parametrize("caller", ["app", "ready"])
+def test_an_up_does_not_wait_for_the_added_service_that_runs_it(project, caller):
+    write(project)
+    project.run(UP)
+    up = f"{shlex.join(LICTOR)} cluster up"
+    (project.directory / "app.sh").write_text(f"({up} && touch go &); exec sleep 600")
+    (project.directory / "ready.sh").write_text(f"mkdir once && {up}")
+    tables = {
+        "app": WAITING.replace("sleep 600", "sh app.sh"),
+        "ready": WAITING.replace("touch asked; test -e go", "sh ready.sh"),
+    }
+    (project.directory / "db.toml").write_text(tables[caller])
+    project.run("cluster add db.toml")
 
 
 # -- chaos run ------------------------------------------------------------------------------------------------------
