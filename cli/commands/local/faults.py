@@ -22,6 +22,7 @@ from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
 from cli.local.cluster.hosts import Host, require_enforceable, wait_for_proxies
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
+from cli.local.cluster.settling import settle_nodes
 from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth, expand_servers
 from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
@@ -213,9 +214,12 @@ def slow(args: Args) -> None:
     for (supervisor, name), label in targets_of(args):
         if label != name and supervisor.config.datacenter in args.positional and name not in supervisor.servers:
             continue  # the argument is a whole datacenter
-        slowness = supervisor.slow_servers().get(name, FULL_SPEED)._replace(**changes)
+        before = supervisor.slow_servers()
+        slowness = before.get(name, FULL_SPEED)._replace(**changes)
         supervisor.slow_down({name: slowness})
         echo(f"{label}: {slowness}")
+        if before and not supervisor.slow_servers():  # another slow server could keep the nodes from recovering
+            settle_nodes(supervisor)
 
 
 @commands.add(

@@ -163,14 +163,13 @@ class Faults:
 
         def repair() -> None:
             self._set_slowness(server, [item for item in self._slowness[server] if item is not flags])
-            if not any(self._slowness.values()):  # another slow server may keep the cluster from settling
-                self.cluster("wait")
 
         return self.inject(
             description, lambda: self._set_slowness(server, [*self._slowness.get(server, ()), flags]), repair
         )
 
     def _set_slowness(self, server: str, faults: list[dict[str, str]]) -> None:
+        """If this leaves no server slow, the command waits for the nodes, but not for the apps' health."""
         values = {"-disk": "0", "-bandwidth": "0", "-delay": "0"}
         for flags in faults:
             values |= flags
@@ -180,8 +179,7 @@ class Faults:
     def heal(self) -> None:
         """Undo every fault. The nodes come first, because the rest needs a quorum."""
         self._keep_evidence()
-        slow_servers = [name for name, faults in self._slowness.items() if faults]
-        for server in slow_servers:
+        for server in [name for name, faults in self._slowness.items() if faults]:
             self._set_slowness(server, [])
         down = [row for row in self.program.status() if row["state"] != "running"]
         if nodes := [row["name"] for row in down if "raft" in row]:
@@ -190,7 +188,7 @@ class Faults:
         self.cluster("heal")
         if down:
             self.revive()
-        elif self.isolated_nodes or slow_servers:
+        elif self.isolated_nodes:
             self.cluster("wait")
         self.isolated_nodes = []
         self._repairs.clear()

@@ -1,5 +1,7 @@
 """What holds at the instant at which a local command or a fault returns. No test waits after that."""
 
+import os
+import signal
 from contextlib import closing
 
 import pytest
@@ -56,6 +58,28 @@ def test_a_node_is_alive_when_its_fault_has_ended(mesh, fault):
         await_failed(mesh, client)
         mesh.wait()  # it ignores a node that is down or cut off
     assert api_of(client).sessions.create({})["ID"]
+
+
+STANDBY = """
+import os, signal, socket
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+with open("pid", "w") as file:
+    file.write(str(os.getpid()))
+with socket.create_server(("127.0.0.1", int(os.environ["PORT"]))):
+    signal.sigwait([signal.SIGUSR1])
+signal.pause()
+"""
+
+
+@pytest.mark.mesh(servers=1, clients=0)
+def test_the_end_of_a_slow_fault_does_not_wait_for_an_app_that_has_closed_its_port(mesh, tmp_path):
+    (tmp_path / "standby.py").write_text(STANDBY)
+    mesh.service("web", upstreams=[mesh.service("api", "python standby.py", cwd=tmp_path)])
+    with mesh.leader.slow_disk(0.01):
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGUSR1)
+        wait_until(lambda: "api-1 is not healthy" in mesh.run("cluster wait -timeout 100ms", check=False).stderr)
+    mesh.leader.slow_disk(0.01)
+    mesh.heal()
 
 
 def test_a_wait_without_sidecars_needs_no_valid_token(tmp_path):

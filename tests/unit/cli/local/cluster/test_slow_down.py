@@ -69,6 +69,16 @@ def test_flags_add_up_until_the_cluster_is_healed(cluster, capsys):
     assert not cluster.layout.slowness.exists()
 
 
+def test_the_end_of_the_last_slowness_waits_for_the_nodes(cluster, monkeypatch):
+    waits = []
+    monkeypatch.setattr(faults, "settle_nodes", waits.append, raising=False)
+    for words in (["0", "s1"], ["2s", "servers"], ["0", "s1"]):
+        assert main(["cluster", "slow", "-disk", *words]) == 0
+    assert not waits
+    assert main(["cluster", "slow", "-disk", "0", "s2"]) == 0
+    assert waits == [cluster]
+
+
 def test_a_server_that_was_down_is_slow_when_it_returns(cluster):
     cluster.states["s2"] = DEAD
     cluster.slow_down({"s2": Slowness(disk_s=1.0)})
