@@ -118,7 +118,7 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
         "lictor intentions delete -from early -to api",
     ]
     if how == "restore":  # it may have taken those changes back on purpose
-        dropped = said.partition("that an earlier restore has dropped: ")[2].partition(". ")[0]
+        dropped = said.partition("that an earlier restore has undone")[2]
         assert [
             name
             for name in ("batch", "policy/late", "policy/widened", "late => api", "default_")
