@@ -38,7 +38,7 @@ def removed_services(local: LocalState, configuration: Definitions) -> list[str]
 def removed_checks(local: LocalState, configuration: Definitions) -> list[str]:
     """Return the IDs of checks, except those that go when their service is replaced or removed."""
     services = _service_ids(configuration)
-    defined = _check_ids(configuration)
+    defined = check_ids_in(configuration)
     handled = {*services, *removed_services(local, configuration)}
     return [
         id
@@ -48,10 +48,13 @@ def removed_checks(local: LocalState, configuration: Definitions) -> list[str]:
     ]
 
 
-def kept_for_api(local: LocalState, before: Definitions, configuration: Definitions) -> list[str]:
-    """Describe what the files no longer define, but stays because the API has registered it last."""
-    services = sorted(_service_ids(before) - _service_ids(configuration))
-    checks = sorted(_check_ids(before) - _check_ids(configuration))
+def kept_for_api(
+    local: LocalState, service_ids: Collection[str], check_ids: Collection[str], configuration: Definitions
+) -> list[str]:
+    """Describe which of these the files no longer define, but stay because the API has registered them last."""
+    deleted = set(service_ids) - _service_ids(configuration)
+    services = sorted({*deleted, *(id + SIDECAR_SUFFIX for id in deleted)})
+    checks = sorted(set(check_ids) - check_ids_in(configuration))
     kept = [id for id in services if id in local.services and local.services[id].owner is Owner.API]
     owned = (local.checks[id] for id in checks if id in local.checks and local.checks[id].owner is Owner.API)
     others = [check.row.check_id for check in owned if check.row.service_id not in kept]
@@ -62,7 +65,8 @@ def _service_ids(configuration: Definitions) -> set[str]:
     return {service.service_id() for service in _services_in(configuration)}
 
 
-def _check_ids(configuration: Definitions) -> set[str]:
+def check_ids_in(configuration: Definitions) -> set[str]:
+    """Return the IDs of all checks, including those within services and sidecars."""
     separate = {check.check_id() for check in configuration.checks}
     return separate | {check.check_id for service in _services_in(configuration) for check in service.all_checks()}
 

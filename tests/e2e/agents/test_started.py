@@ -156,19 +156,25 @@ def test_readiness_needs_no_token_and_a_denied_service_is_listed_once_its_token_
         server.get("status/ready?dc=elsewhere")
 
 
-@pytest.mark.parametrize("was_allowed", [True, False])
-def test_a_denied_edit_replaces_only_a_definition_that_is_denied_too(pair, was_allowed):
+@pytest.mark.parametrize(("port", "status"), [(80, "passing"), (81, "critical")])
+def test_a_denied_edit_vouches_for_no_former_port_and_is_listed_once_it_is_allowed(pair, port, status):
+    def listed():
+        rows = server.get("health/node/client")
+        services = server.get("catalog/node/client")["Services"]
+        return services["app"]["Service"], [row["Status"] for row in rows if row["ServiceID"]]
+
     acl = {"enabled": True, "default_policy": "deny"}
     server, client = pair({"acl": acl | {"tokens": {"master": ROOT}}}, acl=acl)
-    secret = str(uuid.uuid4())
-    client.start(service={"id": "app", "name": "web", "port": 80, "token": ROOT if was_allowed else secret})
+    policy = server.api.put("/v1/acl/policy", {"Name": "app", "Rules": 'service "web" { policy = "write" }'}).json()
+    secret = server.api.put("/v1/acl/token", {"Policies": [{"Name": "app"}]}).json()["SecretID"]
+    service = {"id": "app", "token": secret, "check": {"ttl": "1h", "status": "passing"}}
+    client.start(service=service | {"name": "web", "port": 80})
     client.await_ready()
     client.agent.end(signal.SIGTERM)
-    client.start(service={"id": "app", "name": "shop", "port": 81, "token": secret})
-    if was_allowed:
-        wait_until(lambda: client.get("agent/service/app")["Service"] == "web")
-        assert "service app in the configuration was rejected" in client.log.read_text()
-    else:
-        wait_until(lambda: "keeps its new definition" in client.log.read_text())
-        server.api.put("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "global-management"}]})
-    wait_until(lambda: ports_of(server.get("catalog/node/client")["Services"]) == [80 if was_allowed else 81])
+    client.start(service=service | {"name": "shop", "port": port})
+    wait_until(lambda: "the catalog rejected service app" in client.log.read_text())
+    wait_until(lambda: listed() == ("web", [status]), explain=lambda: str(listed()))
+    server.api.put(
+        f"/v1/acl/policy/{policy['ID']}", {"Name": "app", "Rules": 'service_prefix "" { policy = "write" }'}
+    )
+    wait_until(lambda: listed() == ("shop", ["passing"]), explain=lambda: str(listed()))

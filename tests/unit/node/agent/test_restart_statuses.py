@@ -101,18 +101,19 @@ async def test_a_sidecars_own_checks_apply_unless_it_reconnects(tmp_path, reconn
 
 
 @pytest.mark.parametrize(("tag", "expected"), [("v1", "overridden"), ("v2", "v2")])
-async def test_overridden_tags_stay_unless_the_file_has_changed(tmp_path, tag, expected):
-    def files(tag):
-        return agent_of({"service": {"name": "web", "tags": [tag], "enable_tag_override": True}}, dev=True)
+async def test_overridden_tags_stay_unless_the_file_has_changed_them(tmp_path, tag, expected):
+    def files(tag, port):
+        service = {"name": "web", "port": port, "tags": [tag], "enable_tag_override": True}
+        return agent_of({"service": service}, dev=True)
 
     backend = SigningBackend(TestCa())
     await backend.use_root()
-    async with restarted(tmp_path, backend, files("v1")) as agent:
+    async with restarted(tmp_path, backend, files("v1", 80)) as agent:
         await agent.sync.synced.wait()
         node = agent.sync._node_row()
         overridden = replace(agent.local.services["web"].row, tags=("overridden",))
     (await backend.apply(CatalogRegister(node=node, service=overridden))).unwrap()
-    async with restarted(tmp_path, backend, files(tag)) as agent:
+    async with restarted(tmp_path, backend, files(tag, 81)) as agent:
         await agent.sync.synced.wait()
         assert agent.local.services["web"].row.tags == (expected,)
         await eventually(lambda: node_and_services(agent.sync._catalog)[1]["web"].tags, equals=(expected,))

@@ -71,6 +71,17 @@ async def test_a_reload_names_what_stays_because_of_the_api(tmp_path: Path) -> N
         await configured.close()
 
 
+async def test_a_start_names_a_service_that_stays_but_no_check_that_goes(tmp_path: Path, caplog) -> None:
+    async with serving(tmp_path) as node:
+        await load(node, services=[PLAIN, {"name": "db"}], check=ttl("a") | {"service_id": "db"})
+        await node.put(REGISTER, PLAIN)
+        await node.put("/v1/agent/check/register", from_api("a") | {"ServiceID": "db"})
+    async with serving(tmp_path) as node:
+        assert await load(node) == {APP}
+    assert f"service {APP} is no longer in the configuration" in caplog.text
+    assert "check a is no longer" not in caplog.text
+
+
 async def test_a_file_takes_a_service_back_but_not_the_apis_checks_and_sidecar(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put(REGISTER, IN_MESH | {"check": from_api("api")})
