@@ -17,7 +17,6 @@ import pytest
 from dnslib import DNSRecord
 
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
-from tests.support.nodes.dev_agent import is_ready
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, eventually, wait_until
 from tests.support.system.managed import Managed, runs
@@ -78,7 +77,6 @@ async def test_clients_wait_through_restarts_and_are_refused_once_a_start_fails(
         await service.start()
         (first,) = service.mains
         manager = int((host.directory / "agent.pid").read_text())
-        await eventually(lambda: is_ready(f"127.0.0.1:{host.http}"))  # a new node starts before the catalog lists it
         request = host.request()
         assert_answered(request, host.query())
         os.kill(first, signal.SIGSTOP)
