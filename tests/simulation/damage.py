@@ -13,6 +13,8 @@ from typing import Any
 
 from raftstate.raft.core import Member, RaftCore
 from raftstate.raft.membership import CommittedMembers
+from raftstate.storage.directory import MARK
+from raftstate.storage.high_water_mark import HighWaterMark
 from tests.simulation.network import Network
 from tests.simulation.server import SimServer
 from tests.simulation.world import World
@@ -58,8 +60,11 @@ class Damage:
                 server.crash("beside a damaged server")
                 self._world.after(0.05 if server is victim else 0.5 + rng.random(), server.revive)
         files, harm = rng.choice(list(FILES)), rng.choice(list(HARMS))
-        self._world.note(victim.name, f"DAMAGE: {files} {harm}")
-        damage(victim.disk, "raft", files, harm, random.Random(rng.random()))
+        offsets = random.Random(rng.random())
+        # The crash can tear the mark. A loss on top of that is a limit that the Raft design names.
+        if HighWaterMark(victim.disk, f"raft/{MARK}").read() is not None:
+            self._world.note(victim.name, f"DAMAGE: {files} {harm}")
+            damage(victim.disk, "raft", files, harm, offsets)
         victim.may_be_damaged = True
         self._network.heal()
         self._world.after(RETRY_S, self._repair)
