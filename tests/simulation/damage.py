@@ -55,6 +55,8 @@ class Damage:
             self._network.heal()
             return
         victim.disk.write_back()
+        mark = HighWaterMark(victim.disk, f"raft/{MARK}")
+        had_mark = mark.read() is not None
         for server in self._servers.values():
             if server.alive and server.name not in behind:
                 server.crash("beside a damaged server")
@@ -62,7 +64,7 @@ class Damage:
         files, harm = rng.choice(list(FILES)), rng.choice(list(HARMS))
         offsets = random.Random(rng.random())
         # The crash can tear the mark. A loss on top of that is a limit that the Raft design names.
-        if HighWaterMark(victim.disk, f"raft/{MARK}").read() is not None:
+        if mark.read() is not None or not had_mark:
             self._world.note(victim.name, f"DAMAGE: {files} {harm}")
             damage(victim.disk, "raft", files, harm, offsets)
         victim.may_be_damaged = True
