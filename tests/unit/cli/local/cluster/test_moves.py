@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.api.local_nodes import process_stat
-from cli.errors import CliError, UsageError
+from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.edits import digests
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.members import remember
@@ -120,7 +120,7 @@ def test_a_cluster_that_runs_in_another_pid_namespace_is_not_moved(tmp_path):
     with closing(DataDir(layout.directory / "server-1")) as data:
         data.open()
         data.pid_file.write_text("1")
-        with pytest.raises(CliError, match="server-1 still runs"):
+        with pytest.raises(UserFacingError, match="server-1 still runs"):
             adopt(layout, folder / "cluster.toml")
     assert layout.record == before
     adopt(layout, folder / "cluster.toml")
