@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cli.errors import CliError
+from cli.errors import UserFacingError
 from cli.local.cluster import settling
 from cli.local.cluster.slowness import Slowness
 
@@ -34,7 +34,7 @@ def cluster_with(monkeypatch, disks, failed_polls=1_000_000):
 
 
 def test_without_slow_servers_a_failed_node_is_an_error(monkeypatch):
-    with pytest.raises(CliError, match=FAILED):
+    with pytest.raises(UserFacingError, match=FAILED):
         settling.settle(cluster_with(monkeypatch, []), 0.1)
 
 
