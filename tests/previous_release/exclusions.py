@@ -9,6 +9,9 @@ EXCLUSIONS = {
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),
+    "local_cluster/test_resizing.py::test_flags_resize_a_cluster_and_keep_its_data": (
+        "on a fast machine, it reads within the leader's lease, and then fails with its own release too"
+    ),
     "telemetry/test_proxy_metrics_page.py::test_documented_metrics_match_exported_metrics": (
         "it compares the current source with the list of metrics that it imports from its own release"
     ),

@@ -58,7 +58,9 @@ def test_flags_resize_a_cluster_and_keep_its_data(project):
     before = (project.directory / "lictor-data/cluster.toml").read_text()
     assert "1. lictor cluster start server-" in project.run("cluster up -servers 1", code=1).stderr
     assert (project.directory / "lictor-data/cluster.toml").read_text() == before
-    failed = project.run("kv get -http-addr client-1 -wait 1s color", code=4).stderr
+    read = "kv get -http-addr client-1 -wait 1s color"
+    wait_until(lambda: project.run(read, code=None).returncode)  # the leader serves reads until its lease ends
+    failed = project.run(read, code=4).stderr
     assert "add -stale" in failed
     assert "election" not in failed
     project.run("cluster start follower follower")
