@@ -40,6 +40,8 @@ LOAD_TIMEOUT_S = 2.0
 RETENTION_S = 3600.0
 """How long an unused view is kept, counted while the cluster has a leader."""
 REFRESH_INTERVAL_S = 30.0
+FIRST_REFRESH_S = 1.0
+"""Applies until a contact with a leader is recorded. Without that, the files count as too old."""
 
 
 class SavedToken(msgspec.Struct, frozen=True):
@@ -199,12 +201,13 @@ class DnsCache:
         """While the cluster has a leader, evict unused views, and keep the state's file current."""
         for _ in rounds():
             await self._has_views.wait()
-            await asyncio.sleep(REFRESH_INTERVAL_S)
+            interval_s = REFRESH_INTERVAL_S if self._state.current_at else FIRST_REFRESH_S
+            await asyncio.sleep(interval_s)
             if not self._has_leader:
                 continue
             for cached in self._cached.values():
                 cached.saved.prefer_live_rows()
-                cached.unused_s += REFRESH_INTERVAL_S
+                cached.unused_s += interval_s
             self.evict(RETENTION_S)
             self._record_contact()
             if self._access is not None:

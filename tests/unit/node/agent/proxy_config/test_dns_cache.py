@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -118,6 +119,19 @@ async def test_the_files_age_from_the_last_contact_with_a_leader(host: Host) -> 
         assert await host.nodes(max_stale_s=600) == []
         with pytest.raises(NodeError, match="no current data"):
             await host.nodes(max_stale_s=400)
+
+
+@in_virtual_time
+async def test_a_first_lookup_just_before_the_agent_learns_of_the_leader_survives_a_restart(host: Host) -> None:
+    await host.write(c.RegisterNode(Node("db", "10.0.0.1")))
+    await asyncio.sleep(2 * DAY_S)
+    async with host.running():
+        with patch.object(DnsCache, "_has_leader", False):
+            assert await host.nodes() == ["db"]
+        await asyncio.sleep(2)
+    host.servers.stop()
+    async with host.running():
+        assert await host.nodes() == ["db"]
 
 
 @in_virtual_time
