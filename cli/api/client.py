@@ -69,7 +69,9 @@ class Api(ApiClient):
         if len(query) > 1:
             raise UsageError("-stale and -consistent are mutually exclusive; use only one")
         given = setting(args, "http-addr")
-        address = resolve_address(with_fallback(given) if is_app_default(args) else given)
+        if is_app_default(args):
+            given = with_fallback(given)
+        address = resolve_address(given)
         advice = advice_if_dead(given, address) or UNREACHABLE_ADVICE
         if is_host_agent(given):
             address = trusted_address()

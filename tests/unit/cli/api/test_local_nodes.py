@@ -83,4 +83,6 @@ def test_an_app_falls_back_from_its_agent_unless_the_user_chose_it(
     defaults = {"LICTOR_HTTP_ADDR": "", "CONSUL_HTTP_ADDR": SERVER, "LICTOR_APP_AGENT": SERVER}
     for name, value in (defaults | variables).items():
         monkeypatch.setenv(name, value)
-    assert Api.of(Args(flags, [], [])).address == expected
+    api = Api.of(Args(flags, [], []))
+    assert api.address == expected
+    assert "cluster start 127." not in api.unreachable_advice
