@@ -30,14 +30,14 @@ def claim_for_files(local: LocalState, service_ids: Collection[str], check_ids: 
 
 def removed_services(local: LocalState, configuration: Definitions) -> list[str]:
     """Return the IDs of services and sidecars. A sidecar comes after the services, since it goes with its own."""
-    defined = _service_ids(configuration)
+    defined = service_ids_in(configuration)
     removed = [id for id, service in local.services.items() if service.owner is Owner.FILE and id not in defined]
     return sorted(removed, key=lambda id: local.services[id].row.proxy is not None)
 
 
 def removed_checks(local: LocalState, configuration: Definitions) -> list[str]:
     """Return the IDs of checks, except those that go when their service is replaced or removed."""
-    services = _service_ids(configuration)
+    services = service_ids_in(configuration)
     defined = check_ids_in(configuration)
     handled = {*services, *removed_services(local, configuration)}
     return [
@@ -52,7 +52,7 @@ def kept_for_api(
     local: LocalState, service_ids: Collection[str], check_ids: Collection[str], configuration: Definitions
 ) -> list[str]:
     """Describe which of these the files no longer define, but stay because the API has registered them last."""
-    deleted = set(service_ids) - _service_ids(configuration)
+    deleted = set(service_ids) - service_ids_in(configuration)
     services = sorted({*deleted, *(id + SIDECAR_SUFFIX for id in deleted)})
     checks = sorted(set(check_ids) - check_ids_in(configuration))
     kept = [id for id in services if id in local.services and local.services[id].owner is Owner.API]
@@ -61,7 +61,8 @@ def kept_for_api(
     return [*(f"service {id}" for id in kept), *(f"check {id}" for id in others)]
 
 
-def _service_ids(configuration: Definitions) -> set[str]:
+def service_ids_in(configuration: Definitions) -> set[str]:
+    """Return the IDs of all services and sidecars."""
     return {service.service_id() for service in _services_in(configuration)}
 
 

@@ -71,6 +71,16 @@ async def test_a_reload_names_what_stays_because_of_the_api(tmp_path: Path) -> N
         await configured.close()
 
 
+async def test_a_reload_names_the_apis_sidecar_if_only_its_block_is_deleted(tmp_path: Path, caplog) -> None:
+    async with serving(tmp_path) as node:
+        configured = ConfiguredAgent(node.agent, node.backend, None)
+        await configured.apply(agent_of({"service": IN_MESH}, dev=True))
+        await node.put(REGISTER, IN_MESH)
+        await configured.apply(agent_of({"service": PLAIN}, dev=True))
+        await configured.close()
+    assert f"service {SIDECAR} is no longer in the configuration" in caplog.text
+
+
 async def test_a_start_names_a_service_that_stays_but_no_check_that_goes(tmp_path: Path, caplog) -> None:
     async with serving(tmp_path) as node:
         await load(node, services=[PLAIN, {"name": "db"}], check=ttl("a") | {"service_id": "db"})
