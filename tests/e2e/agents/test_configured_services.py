@@ -6,6 +6,7 @@ import json
 import uuid
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import pytest_asyncio
@@ -116,6 +117,29 @@ async def test_a_denied_edit_replaces_only_a_definition_that_was_denied_too(
         await cluster.put("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "global-management"}]})
         await wait_for(cluster, registered=True, reported=False)
         await eventually(lambda: cluster.get("/v1/catalog/service/web-sidecar-proxy"))
+    await configured.close()
+
+
+async def test_a_denied_edit_keeps_its_tags_and_its_former_port_critical(cluster: Datacenter) -> None:
+    async def statuses() -> list[str]:
+        return [row["Status"] for row in await cluster.get("/v1/health/checks/web")]
+
+    await cluster.put("/v1/acl/policy", {"Name": "web", "Rules": 'service "web" { policy = "write" }'})
+    secret = (await cluster.put("/v1/acl/token", {"Policies": [{"Name": "web"}]}))["SecretID"]
+    service = {"id": "app", "token": secret, "enable_tag_override": True, "check": {"ttl": "1h", "status": "passing"}}
+    agent = cluster.nodes["client-1"]._services.agent
+    configured = configured_client(cluster)
+    await configured.apply(agent_of({"service": service | {"name": "web", "port": 80, "tags": ["v1"]}}, dev=True))
+    assert await statuses() == ["passing"]
+    agent.options.register_wait_s = 0.0  # as during a start
+    await configured.apply(agent_of({"service": service | {"name": "shop", "port": 81, "tags": ["v2"]}}, dev=True))
+    await eventually(statuses, equals=["critical"])
+    for is_settled in (False, True):
+        with patch.object(agent.sync, "_is_settled", return_value=is_settled):
+            agent.sync.compare_now()
+        await eventually(lambda: agent.sync.pending, equals=0)
+        assert await statuses() == ["critical"]
+        assert agent.local.services["app"].row.tags == ("v2",)
     await configured.close()
 
 
