@@ -289,8 +289,10 @@ def test_rebuilds_with_both_settings_changed_lift_no_denial(agents, servers, pro
             rebuilt.start()
             rebuilt.until(lambda server=rebuilt: server.get("/v1/status/leader"))
             host.start(**rebuilt.joining())
-            host.refuses(rebuilt)
             host.finding("node-refuses-cluster")
+            if release is None:  # 0.12.0 is not told of a moved host
+                host.refuses(rebuilt)
+            assert not rebuilt.get("/v1/catalog/node/host")
             assert is_served(allowed)
             assert not is_served(denied)
             with pytest.raises(UserFacingError):
