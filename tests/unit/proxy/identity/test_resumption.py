@@ -122,6 +122,16 @@ def test_a_live_connection_is_polled_once_and_not_before_its_ticket_can_arrive()
     assert len(c.cache) == 1
 
 
+def test_a_live_connection_yields_no_session_once_its_certificate_has_expired() -> None:
+    c = Clocks()
+    for _ in range(2):
+        c.cache.watch((key(), False), SessionSource(), CHAIN, 100.0, None)
+    c.now_s = 99.0
+    assert c.take() is not None
+    c.now_s = 100.0
+    assert c.take() is None
+
+
 def test_polling_soon_stops_for_a_peer_without_tickets() -> None:
     c = Clocks()
     sources = [SessionSource(ticket=False) for _ in range(TICKETLESS_CONNECTIONS_MAX + 5)]

@@ -236,6 +236,17 @@ def test_the_multiplier_stretches_the_waits_of_a_follower_and_of_an_outranked_ca
     assert node.sleep_s == 2 * (TIMEOUT_S + TIMEOUT_MAX_S)
 
 
+def test_an_outranked_candidate_ignores_a_late_reply_to_its_pre_vote() -> None:
+    node = follower(1)
+    node.core.receive("b", TimeoutNow(1))
+    node.sync()
+    node.wait(node.sleep_s)
+    assert PreVote(3, 2, 1) in node.sent_to("b")
+    node.core.receive("c", RequestVote(2, 9, 1))
+    node.core.receive("b", PreVoteReply(3, True))
+    assert node.core.term == 2
+
+
 @pytest.mark.parametrize("start", [Server, follower, leader])
 def test_the_first_term_without_a_leader_has_the_plain_timeout_and_the_second_twice_that(
     start: Callable[[], Server],

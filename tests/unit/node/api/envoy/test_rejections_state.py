@@ -105,6 +105,17 @@ def test_an_accepted_fallback_is_kept_and_still_reported_until_its_resource_is_g
     assert stream.rejections.errors() == []
 
 
+def test_a_rejection_after_an_accepted_fallback_withdraws_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    stream = Stream(FILTER, "web")
+    stream.reject("api")
+    assert "denies all callers" in caplog.text
+    stream.accept("api")
+    stream.sent("db")
+    caplog.clear()
+    assert stream.reject("db")
+    assert "denies all callers" not in caplog.text
+
+
 @pytest.mark.parametrize(("key", "on_retry"), [(LISTENER, "api"), (ROOTS, "no listener")])
 def test_a_listener_returns_for_its_own_retry_or_once_its_roots_are_accepted(key: tuple, on_retry: str) -> None:
     stream = Stream(key, "web")

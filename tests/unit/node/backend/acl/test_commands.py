@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from node.backend.acl.commands import required_permissions
+from node.backend.acl.commands import reads_tree, required_permissions
 from node.backend.acl.reading import FilteredBackend, Reader
 from node.backend.acl.stored_rows import LocalRows, StoredRows
 from node.backend.acl.tokens import hash_secret, principal_of
@@ -116,6 +116,19 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
     replaced = StoredRows(AsyncMock(side_effect=lambda query, _: {"Name": "WEB"} if query == "config.get" else []))
     needed = await required_permissions(c.DeleteConfigEntry("service-defaults", "web"), replaced)
     assert [item.name for item in needed] == ["web", "WEB"]
+
+
+@pytest.mark.parametrize(("ignores_case", "expected"), [(True, "service:Web service:web"), (False, "service:Web")])
+async def test_an_entry_needs_the_other_spellings_only_where_case_is_ignored(
+    monkeypatch: pytest.MonkeyPatch, ignores_case: bool, expected: str
+) -> None:
+    monkeypatch.setattr(StoredRows, "ignores_case", AsyncMock(return_value=ignores_case))
+    await assert_needs(await stored_state(), c.SetConfigEntry("service-defaults", "Web", {}), expected)
+
+
+def test_only_the_read_of_a_tree_returns_keys_that_it_does_not_name() -> None:
+    ops = (c.TxnKV("get-tree", "a"), c.TxnKV("get", "a"), c.TxnKV("delete-tree", "a"), c.TxnNode("get", NODE))
+    assert [reads_tree(op) for op in ops] == [True, False, False, False]
 
 
 async def test_only_an_intentions_entry_that_can_deny_needs_the_other_spellings() -> None:
