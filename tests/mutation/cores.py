@@ -33,8 +33,10 @@ SAFETY_SUBJECTS = {
         (
             "tests/unit/proxy/authz",
             "tests/unit/proxy/admission",
-            *_files("tests/unit/proxy/filters/test_", "dotted_headers key_wait methods request_normalization"),
-            "tests/unit/proxy/filters/test_request_trailers.py",
+            *_files(
+                "tests/unit/proxy/filters/test_",
+                "dotted_headers key_wait methods request_normalization request_trailers",
+            ),
             *_files("tests/unit/proxy/", "router/test_path_readings test_open_calls test_port_intentions"),
             "tests/unit/node/api/envoy",
             "tests/unit/raftstate/state/test_intentions.py",
