@@ -39,7 +39,7 @@ import msgspec
 from msgspec import inspect
 from msgspec.structs import FieldInfo, fields
 
-LEVEL = 9
+LEVEL = 10
 """The level that this release supports.
 
 All features added between two releases share one level, so raise it with the first such feature after a release.

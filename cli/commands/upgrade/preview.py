@@ -17,6 +17,7 @@ from cli.commands.upgrade import (
     changes_0_11,
     changes_0_12,
     changes_0_13,
+    changes_0_14,
 )
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
@@ -34,6 +35,7 @@ RULES = {
     "0.11.0": changes_0_11.RULES,
     "0.12.0": changes_0_12.RULES,
     "0.13.0": changes_0_13.RULES,
+    "0.14.0": changes_0_14.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
@@ -44,6 +46,7 @@ NOTES = {
     "0.11.0": changes_0_11.NOTES,
     "0.12.0": changes_0_12.NOTES,
     "0.13.0": changes_0_13.NOTES,
+    "0.14.0": changes_0_14.NOTES,
 }
 
 

@@ -37,6 +37,7 @@ from tests.support.nodes.released import (
     V0_10,
     V0_11,
     V0_12,
+    V0_13,
     Release,
     command,
     released,
@@ -238,6 +239,7 @@ def filled(kind):
         (V0_10, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_11, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_12, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_13, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )

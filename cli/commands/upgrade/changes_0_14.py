@@ -1,0 +1,9 @@
+"""What behaves differently from release 0.14.0 on."""
+
+from __future__ import annotations
+
+from cli.commands.upgrade.rules import Rule
+
+RULES: tuple[Rule, ...] = ()
+
+NOTES: tuple[str, ...] = ()
