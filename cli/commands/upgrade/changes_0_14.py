@@ -6,4 +6,6 @@ from cli.commands.upgrade.rules import Rule
 
 RULES: tuple[Rule, ...] = ()
 
-NOTES: tuple[str, ...] = ()
+NOTES: tuple[str, ...] = (
+    "A binding rule's negated test no longer matches a claim that is not mapped, or a list that is omitted.",
+)

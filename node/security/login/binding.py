@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -80,8 +80,9 @@ def bind(
     """
     bindings = Bindings()
     row = identity.selectable()
+    known = _KnownClaims.of(identity)
     for rule in rules:
-        if not _matches(rule.selector, row):
+        if not _matches(rule.selector, row, known):
             continue
         try:
             name = _name(rule, identity)
@@ -100,9 +101,35 @@ def bind(
     return bindings
 
 
-def _matches(selector: str, row: dict[str, Any]) -> bool:
+class _KnownClaims(NamedTuple):
+    """What selectors may test. Equal instances share their compiled selectors."""
+
+    fields: frozenset[tuple[str, str]]
+    omitted_lists: frozenset[str]
+
+    @classmethod
+    def of(cls, identity: Identity) -> _KnownClaims:
+        """Return the mapped claims of a login, without those that the provider has withheld."""
+        mapped = {(identity.prefix, name) for name in identity.values} | {("list", name) for name in identity.lists}
+        return cls(frozenset(mapped - identity.withheld), identity.omitted_lists)
+
+    def __call__(self, comparison: Comparison) -> bool:
+        """Whether a comparison has no defined result, so that neither it nor its negation admits the login.
+
+        An omitted list may be empty, or just not requested. So only ``is empty`` can test it.
+        """
+        path = _field_of(comparison)
+        if is_list_pattern(comparison):
+            return True
+        if len(path) != 2:
+            return False
+        is_omitted = path[0] == "list" and path[1] in self.omitted_lists
+        return path not in self.fields or (is_omitted and comparison.operator != "empty")
+
+
+def _matches(selector: str, row: dict[str, Any], known: _KnownClaims) -> bool:
     try:
-        return not selector or compile_filter(selector, is_undefined=is_list_pattern)(row)
+        return not selector or compile_filter(selector, is_undefined=known)(row)
     except BadFilter:
         return False  # the method's claims have changed since the rule was written
 
@@ -112,15 +139,16 @@ def is_list_pattern(comparison: Comparison) -> bool:
     return comparison.operator == "matches" and comparison.path[0] == "list"
 
 
-def _tests_presence(comparison: Comparison) -> bool:
-    """Whether a comparison has the form ``"team" in value``."""
-    return len(comparison.path) == 1 and comparison.operator == "contains"
+def _field_of(comparison: Comparison) -> tuple[str, ...]:
+    """Return the path that a comparison tests. For ``"team" in value``, that is ``value.team``."""
+    tests_presence = len(comparison.path) == 1 and comparison.operator == "contains"
+    return (*comparison.path, comparison.text) if tests_presence else comparison.path
 
 
 def unknown_fields(selector: str, method: AuthMethod) -> list[str]:
     """Return the fields in a selector that the method's identities never have. Raises BadFilter."""
     roots = empty_identity(method).selectable()
-    paths = ((*item.path, item.text) if _tests_presence(item) else item.path for item in comparisons(selector))
+    paths = map(_field_of, comparisons(selector))
     return [".".join(path) for path in paths if len(path) == 2 and path[1] not in roots.get(path[0], ())]
 
 

@@ -6,7 +6,7 @@ Source: Consul's ``ClaimMappings`` and ``ListClaimMappings``. A claim is selecte
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from node.errors import Refused
@@ -30,6 +30,10 @@ class Identity:
     """The ``sub`` claim, for the audit log. Binding rules see it only if it is mapped."""
     referenced: tuple[str, ...] = ()
     """The mapped claims that the provider has replaced by a reference (OpenID Connect Core, section 5.6.2)."""
+    withheld: frozenset[tuple[str, str]] = frozenset()
+    """The fields that `referenced` claims are mapped to, such as ``("list", "groups")``."""
+    omitted_lists: frozenset[str] = field(default=frozenset(), compare=False)
+    """The names of lists whose claims the provider has not sent."""
 
     @property
     def claims(self) -> dict[str, str]:
@@ -76,15 +80,26 @@ def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
         if (value := _claim(claims, claim)) is not None:
             identity.values[name] = _text(value, claim)
             present.add(name)
+    omitted_lists = set(identity.lists)
     for claim, name in config.list_claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
             items = value if isinstance(value, list) else [value]  # some providers unwrap single-item lists
             identity.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
+            omitted_lists.discard(name)
     subject = sub if isinstance(sub := claims.get("sub"), str) else ""
     missing = frozenset(identity.values.keys() - present)
     mapped = dict.fromkeys([*config.claim_mappings, *config.list_claim_mappings])
     referenced = tuple(claim for claim in mapped if _is_referenced(claims, claim))
-    return Identity(identity.values, identity.lists, missing, subject=subject, referenced=referenced)
+    withheld = {("value", name) for claim, name in config.claim_mappings.items() if claim in referenced}
+    withheld |= {("list", name) for claim, name in config.list_claim_mappings.items() if claim in referenced}
+    return replace(
+        identity,
+        missing=missing,
+        subject=subject,
+        referenced=referenced,
+        withheld=frozenset(withheld),
+        omitted_lists=frozenset(omitted_lists),
+    )
 
 
 def _is_referenced(claims: dict[str, Any], name: str) -> bool:

@@ -153,8 +153,8 @@ async def _warn_of_rules(ctx: Context, method: AuthMethod) -> None:
 def _warn_of_unmapped_claims(where: str, selector: str, method: AuthMethod) -> None:
     for name in dict.fromkeys(unknown_fields(selector, method)):
         warn(
-            f"{where}: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a negated "
-            "test of it matches every login"
+            f"{where}: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a test of it "
+            "matches no login, even if it is negated"
         )
 
 

@@ -142,3 +142,32 @@ def test_the_rest_of_a_selector_applies_despite_a_regular_expression_for_a_list(
     rule = BindingRule("r", "sso", "service", "web", selector=selector)
     identity = Identity({"team": "a"}, {"groups": ["x"]})
     assert bool(bind([rule], identity, roles={}, policies={}, datacenter="dc1")) == is_admitted
+
+
+REFERENCED = {"_claim_names": {"groups": "source", "team": "source"}}
+
+
+@pytest.mark.parametrize(
+    ("selector", "claims"),
+    [
+        ("value.taem != guests", {"team": "guests"}),
+        ("not value.taem == guests", {"team": "guests"}),
+        ("value.taem is empty", {"team": "guests"}),
+        ('"taem" not in value', {"team": "guests"}),
+        ('"guests" not in list.gruops', {"groups": ["guests"]}),
+        ('"guests" not in list.groups', {}),
+        ('not ("guests" in list.groups)', {}),
+        ('"guests" not in list.groups', {"hasgroups": True}),
+        ("list.groups is empty", REFERENCED),
+        ("value.team != guests", REFERENCED),
+        ('"team" not in value', REFERENCED),
+    ],
+)
+def test_a_test_of_an_unknown_claim_admits_nobody(selector: str, claims: dict[str, Any]) -> None:
+    assert not bound(rule("role", "eng", selector), **claims)
+    assert bound(rule("role", "eng", f"{selector} or value.vip == true"), vip=True, **claims)
+
+
+@pytest.mark.parametrize("claims", [{}, {"groups": []}, {"groups": ["staff"]}])
+def test_a_selector_can_admit_logins_without_a_list(claims: dict[str, Any]) -> None:
+    assert bound(rule("role", "eng", 'list.groups is empty or "guests" not in list.groups'), **claims)

@@ -250,8 +250,8 @@ async def test_deleting_a_method_deletes_its_rules_and_tokens(tmp_path: Path) ->
     ("selector", "warning"),
     [
         ('value.team != ops and "team" in value and "a" not in list.groups', ""),
-        ("value.taem != ops", "matches every login"),
-        ('"taem" not in value', "matches every login"),
+        ("value.taem != ops", "matches no login"),
+        ('"taem" not in value', "matches no login"),
         ('list.groups not matches "^guest"', "admits no login"),
     ],
 )
