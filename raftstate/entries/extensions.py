@@ -99,6 +99,19 @@ def external_authz_among(entries: Mapping[tuple[str, str], Entry], service: str)
     return external_authz_of(service, defaults, entries.get(("proxy-defaults", "global")))
 
 
+def adds_exemption(service: str, before: Entry | None, after: Entry, proxy_defaults: Entry | None) -> bool:
+    """Whether a change of ``service-defaults`` exempts a service or a port from the servers in ``proxy-defaults``."""
+    if not external_authz_of(service, None, proxy_defaults) or _is_tcp_only(before or {}):
+        return False
+    return not _declared_tcp(after) <= _declared_tcp(before or {}) or _is_tcp_only(after)
+
+
+def _declared_tcp(defaults: Entry) -> set[str]:
+    """Return the names of the ports that are set to ``tcp``. An empty name stands for the service itself."""
+    parts = ({**defaults, "Name": ""}, *(defaults.get("Ports") or ()))
+    return {part["Name"] for part in parts if part.get("Protocol") == "tcp"}
+
+
 def _is_tcp_only(defaults: Entry) -> bool:
     port_protocols = {port.get("Protocol") or "tcp" for port in defaults.get("Ports") or ()}
     return defaults.get("Protocol") == "tcp" and port_protocols <= {"tcp"}

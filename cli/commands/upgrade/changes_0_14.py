@@ -8,4 +8,5 @@ RULES: tuple[Rule, ...] = ()
 
 NOTES: tuple[str, ...] = (
     "A binding rule's negated test no longer matches a claim that is not mapped, or a list that is omitted.",
+    "With builtin/ext-authz in proxy-defaults, setting a service or a port to tcp also needs mesh:write.",
 )

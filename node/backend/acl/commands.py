@@ -15,6 +15,7 @@ from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.entries.checks import read_entry
+from raftstate.entries.extensions import adds_exemption
 from raftstate.entries.kinds.service_intentions import SourceSchema
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import ALLOW, AUDIT, MODE_KEY, Intention
@@ -259,9 +260,24 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: S
     if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions
         permissions.append(intention_permission("*" if KINDS[command.kind].only_name else command.name, WRITE))
         permissions += [intention_permission(name, WRITE) for name in others]
+    if command.kind == "service-defaults" and await _escapes_authorizer(command, stored):
+        permissions.append(Permission("mesh", WRITE))
     if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
         permissions += [Permission("service", READ, name) for name in _destinations(command)]
     return permissions
+
+
+async def _escapes_authorizer(command: c.SetConfigEntry, stored: StoredRows) -> bool:
+    """Whether ``service-defaults`` take calls away from the external authorization in ``proxy-defaults``."""
+    shared = await stored.query("config.get", {"kind": "proxy-defaults", "name": "global"})
+    if not shared:
+        return False
+    try:
+        entry = check_entry(command.kind, command.name, command.entry)
+    except BadEntry:
+        return False  # the state machine rejects it
+    before = await stored.query("config.get", {"kind": command.kind, "name": command.name})
+    return adds_exemption(command.name, before, entry, shared)
 
 
 async def _other_spellings(kind: str, name: str, stored: StoredRows) -> list[str]:

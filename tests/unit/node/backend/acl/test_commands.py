@@ -189,3 +189,34 @@ async def test_a_token_has_what_its_role_grants_in_this_datacenter() -> None:
         assert list(map(len, (grants.rules, grants.service_identities, grants.node_identities))) == [count] * 3
         await token_with(backend, "")
         assert resolve(backend.machine.store, key, datacenter).value is grants, "another token does not change it"
+
+
+async def test_exempting_a_service_from_the_meshs_authorizer_needs_the_mesh_permission() -> None:
+    def defaults(name: str, **fields: Any) -> c.SetConfigEntry:
+        return c.SetConfigEntry("service-defaults", name, fields)
+
+    admin_port = [{"Name": "admin", "Protocol": "tcp"}]
+    await assert_needs(await stored_state(), defaults("web", Protocol="tcp"), "service:web")
+    server = {"GrpcService": {"Target": {"Service": {"Name": "opa"}}}}
+    extension = {"Name": "builtin/ext-authz", "Arguments": {"Config": server}}
+    shared = {"Config": {"protocol": "http"}, "EnvoyExtensions": [extension]}
+    backend = await stored_state(
+        c.SetConfigEntry("proxy-defaults", "global", shared),
+        defaults("db", Protocol="tcp"),
+        defaults("api", Protocol="http", Ports=admin_port),
+    )
+    for command in (
+        defaults("web", Protocol="tcp"),
+        defaults("web", protocol="tcp"),
+        defaults("web", Protocol="http", Ports=admin_port),
+        defaults("api", Protocol="tcp", Ports=admin_port),
+        defaults("api", Ports=[{"Name": "main", "Protocol": "tcp"}]),
+    ):
+        await assert_needs(backend, command, f"service:{command.name} mesh:")
+    for command in (
+        defaults("web", Protocol="grpc"),
+        defaults("db", Protocol="tcp", MaxInboundConnections=5, Ports=admin_port),
+        defaults("api", Protocol="http2", Ports=admin_port),
+        defaults("opa", Protocol="tcp"),
+    ):
+        await assert_needs(backend, command, f"service:{command.name}")
