@@ -19,7 +19,7 @@ from node.backend.protocol.declarations import (
     Spec,
     Text,
 )
-from node.backend.protocol.operator_rpcs import CreateJoinToken
+from node.backend.protocol.operator_rpcs import ADMITS_HOSTS, CreateJoinToken
 from raftstate.acl import READ
 
 
@@ -47,7 +47,7 @@ class NewJoinToken(JoinTokenInfo):
 class StoreJoinToken(OperatorRpc[NewJoinToken], frozen=True):
     """Create a stored join token."""
 
-    spec = Spec("join_token.create", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True)
+    spec = Spec("join_token.create", Callers.DATACENTERS, ADMITS_HOSTS, Retry.IDEMPOTENT, on_leader=True)
     name: Text
     role: str = "client"
     ttl_s: float = 3600.0

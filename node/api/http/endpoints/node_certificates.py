@@ -5,11 +5,20 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from node.api.http.requests.context import ACL_READ, AGENT_WRITE, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
+from node.api.http.requests.context import (
+    ACL_READ,
+    AGENT_WRITE,
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    Context,
+    Routes,
+    by_path,
+)
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.api.http.requests.options import query_bool
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.writing import body_as, request_id
+from node.backend.acl.permissions import Permission
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.host_rpcs import (
     Expel,
@@ -33,10 +42,14 @@ from node.backend.protocol.operator_rpcs import (
     RotationStatus,
     SignHttps,
 )
+from raftstate.acl import WRITE
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.wire import Wire
 
 routes = Routes("node certificates", read=OPERATOR_READ, write=OPERATOR_WRITE)
+ADMITS_HOSTS = by_path(
+    lambda ctx, request: (Permission("operator", WRITE), Permission("acl", WRITE)), unfiltered=True
+)
 
 
 class JoinTokenBody(Wire, frozen=True):
@@ -53,7 +66,7 @@ class JoinTokenBody(Wire, frozen=True):
     """Expels its hosts when they are deregistered as dead."""
 
 
-@routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenResponse)
+@routes.add("PUT", "/v1/operator/join-token", access=ADMITS_HOSTS, body=JoinTokenBody, response=JoinTokenResponse)
 async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a join token for new hosts. With a name, it is stored, and can be limited and revoked."""
     body = await body_as(ctx, request, JoinTokenBody, optional=True)
