@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import uuid
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, cast
@@ -164,6 +165,20 @@ async def test_a_read_crosses_the_link_once(fed: Federation, node: str) -> None:
         await dc1.get(f"/v1/{path}dc=dc2", node=node, token=secret)
     del link.send
     assert [method for method in sent if method.startswith(wire.REMOTE)] == [wire.REMOTE] * len(paths)
+
+
+@through
+@pytest.mark.parametrize("body", [{}, {"Role": "server"}, {"Role": "datacenter"}, {"Name": "pool"}])
+async def test_a_join_token_needs_operator_write_and_acl_write(fed: Federation, node: str, body: object) -> None:
+    dc2 = fed["dc2"]
+    for resources, status in ((["operator"], 403), (["acl"], 403), (["operator", "acl"], 200)):
+        name = f"writer-{uuid.uuid4()}"
+        await dc2.put("/v1/acl/policy", {"Name": name, "Rules": "\n".join(f'{item} = "write"' for item in resources)})
+        secret = (await create_token(dc2, name))["SecretID"]
+        for sender, query in ((dc2, ""), (fed["dc1"], "?dc=dc2")):
+            response = await sender.request("PUT", f"/v1/operator/join-token{query}", body, node=node, token=secret)
+            assert response.status == status, response.text
+            await dc2.request("DELETE", "/v1/operator/join-token/pool")
 
 
 async def test_a_client_agent_cannot_join_or_issue_tokens_for_datacenters_without_acls(fed: Federation) -> None:

@@ -116,22 +116,41 @@ class TlsProof(NamedTuple):
     is_required: bool
     """Whether the server must present a certificate too."""
     acl_token: str = ""
-    """For ``auto_encrypt``."""
+    """For ``auto_encrypt``. Only a server that has presented its certificate gets it."""
+
+
+async def server_signature(server: AuthenticatedServer, token: bytes) -> tuple[bytes, bytes]:
+    """Have a server sign a message with its Consul certificate; return the signature and the message.
+
+    The signature is empty if it has no certificate. Raises NodeError.
+    """
+    hello = JoinHello(token, os.urandom(NONCE_BYTES))
+    signature = await server.connection.call(JOIN_CERTIFICATE, encode(hello), TIMEOUT_S)
+    return signature, hello.signed_part(server.certificate_hash)
+
+
+async def _verify_server(server: AuthenticatedServer, token: bytes, certificates: Certificates) -> None:
+    if await asyncio.to_thread(certificates.verify, *await server_signature(server, token)) != SERVER:
+        raise PkiError(
+            "the server has not presented a server's TLS certificate: give all agents the same `encrypt` key, "
+            "or use a join token"
+        )
 
 
 async def _with_tls_proof(request: JoinRequest, server: AuthenticatedServer, tls: TlsProof) -> JoinRequest:
-    """Verify the server's TLS certificate, and add this host's to the request. Raises PkiError, Refused."""
-    hello = JoinHello(request.token, os.urandom(NONCE_BYTES))
-    if tls.is_required:
-        signature = await server.connection.call(JOIN_CERTIFICATE, encode(hello), TIMEOUT_S)
-        message = hello.signed_part(server.certificate_hash)
-        if await asyncio.to_thread(tls.certificates.verify, signature, message) != SERVER:
-            raise PkiError(
-                "the server has not presented a server's TLS certificate: give all agents the same `encrypt` key, "
-                "or use a join token"
-            )
-    signature = await asyncio.to_thread(tls.certificates.sign, request.signed_part(server.certificate_hash))
-    return replace(request, signature=signature, acl_token=tls.acl_token)
+    """Verify the server's TLS certificate, and add this host's to the request. Raises NodeError.
+
+    If the proof is optional, what fails is left out. The server then decides whether the rest is enough.
+    """
+    tolerated = () if tls.is_required else (NodeError,)
+    if tls.is_required or tls.acl_token:
+        with suppress(*tolerated):
+            await _verify_server(server, request.token, tls.certificates)
+            request = replace(request, acl_token=tls.acl_token)
+    with suppress(*tolerated):
+        signature = await asyncio.to_thread(tls.certificates.sign, request.signed_part(server.certificate_hash))
+        request = replace(request, signature=signature)
+    return request
 
 
 async def join(address: tuple[str, int], token: JoinToken, node: str, tls: TlsProof | None = None) -> Joined:

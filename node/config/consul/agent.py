@@ -48,9 +48,12 @@ class Joining:
     """Whether this agent joins or accepts joins without any proof. Only clients can join this way, and only a
     ``-dev`` server. All addresses of both must be on loopback."""
     tls: RpcTls | None = None
-    """Set if the certificates take part in joining."""
+    """Set if the certificates identify the servers, so that a new cluster's keys do not derive from ``encrypt``."""
+    tls_files: RpcTls | None = None
+    """Set whenever the agent has such files. It presents its certificate to servers that may ask for one."""
+    verifies_incoming: bool = False
     verifies_clients: bool = False
-    """See `JoinPolicy`."""
+    """See `JoinPolicy` for these two."""
     auto_encrypt: bool = False
     trusts_network: bool = False
     bootstrap_expect: int = 0

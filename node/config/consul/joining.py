@@ -42,7 +42,10 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
     port = max(parsed.integer("ports.serf_lan", 8301), 0)
     if (token_file := parsed.text("join_token_file")) and initial_servers:
         parsed.add_error("join_token_file", "is for joining a running cluster: remove it, or bootstrap_expect")
-    tls = _read_tls(parsed, host)
+    tls_files = _read_tls(parsed, host)
+    verify_incoming = parsed.boolean(_tls_key(parsed, "verify_incoming"))
+    verifies_incoming = server and verify_incoming and tls_files is not None
+    tls = tls_files if tls_files and (not secret or tls_files.verify_server_hostname or verifies_incoming) else None
     auto_encrypt = parsed.boolean("auto_encrypt.allow_tls" if server else "auto_encrypt.tls")
     has_token = any(map(parsed.boolean, ("acl.tokens.agent", "acl.tokens.default", "acl.enable_token_persistence")))
     has_proof = bool(secret or (tls and (tls.cert_file or (auto_encrypt and has_token))))
@@ -67,8 +70,9 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
         secret=secret,
         keyless=keyless,
         tls=None if keyless else tls,
-        verifies_clients=parsed.boolean(_tls_key(parsed, "verify_incoming"))
-        and (parsed.denies_by_default() or not auto_encrypt),
+        tls_files=tls_files,
+        verifies_incoming=verifies_incoming and bool(secret),
+        verifies_clients=verify_incoming and (parsed.denies_by_default() or not auto_encrypt),
         auto_encrypt=auto_encrypt,
         trusts_network=host.trusts_network,
         bootstrap_expect=initial_servers,
@@ -82,7 +86,7 @@ def _tls_key(parsed: ParsedConfig, name: str) -> str:
 
 
 def _read_tls(parsed: ParsedConfig, host: Host) -> RpcTls | None:
-    """Return the certificates, unless they are incomplete or prove no more than ``encrypt``."""
+    """Return the certificates, unless they are incomplete."""
     ca_file, ca_path, cert_file, key_file = (
         host.path(parsed.text(_tls_key(parsed, name))) for name in ("ca_file", "ca_path", "cert_file", "key_file")
     )
@@ -91,8 +95,6 @@ def _read_tls(parsed: ParsedConfig, host: Host) -> RpcTls | None:
     if not (ca_file or ca_path) or (parsed.boolean("server") and not has_pair):
         if verify_server_hostname and parsed.boolean("server"):
             parsed.warnings.append(f"{UNVERIFIED}: set ca_file, cert_file and key_file")
-        return None
-    if parsed.is_set("encrypt") and not verify_server_hostname:
         return None
     name = f"server.{parsed.text('datacenter', 'dc1')}.{parsed.text('domain', 'consul').rstrip('.')}".lower()
     return RpcTls(ca_file or ca_path, cert_file if has_pair else "", key_file, name, verify_server_hostname)

@@ -55,6 +55,13 @@ class LinkJoin(_Body, frozen=True):
     token: bytes
     offer: bytes
     proof: bytes
+    signature: bytes = b""
+    """Of `signed_part`, with the TLS certificate in the server's Consul configuration."""
+
+    @property
+    def signed_part(self) -> bytes:
+        """``proof`` also covers the certificate that the accepting server has presented."""
+        return b"datacenter\0" + self.proof
 
 
 class JoinSide(_Body, frozen=True):

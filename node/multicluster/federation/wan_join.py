@@ -1,7 +1,8 @@
 """Joining a federation: two servers prove that they share a secret, and exchange their datacenters' details.
 
 The handshake is the same as for a joining host (`node.backend.rpc.join`), with a ``datacenter`` token. The token is
-created by an operator, or derived from the key that both datacenters share.
+created by an operator, or derived from the key that both datacenters share. Client hosts have ``encrypt`` too, so
+servers that verify certificates also demand the other side's, whichever of them has begun the join.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import hashlib
 import logging
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -19,7 +21,7 @@ from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.levels import check_leader
 from node.backend.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel
 from node.backend.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
-from node.backend.rpc.join import TIMEOUT_S, authenticated_connection
+from node.backend.rpc.join import TIMEOUT_S, AuthenticatedServer, authenticated_connection, server_signature
 from node.backend.rpc.methods import Call
 from node.config.auto_join.resolver import JoinAddresses
 from node.config.settings import is_loopback
@@ -125,6 +127,10 @@ class WanJoin:
             needed, await call_operator(self._local.backend, RaiseFeatureLevel(needed.level, needed.feature))
         )
 
+    def _needs_certificate(self, token: JoinToken) -> bool:
+        is_encrypt = token.shared and self._key == self._local.shared_key
+        return is_encrypt and self._local.admission.verifies_datacenters
+
     async def _side(self) -> JoinSide:
         await self._local.current_rows()
         return JoinSide(self._links.membership(), self._role.primary(), self._local.config.federation.share_acls)
@@ -168,6 +174,9 @@ class WanJoin:
         if not token.verify_host_proof(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
             raise Refused("the join token is invalid", http_status=403)
         offer = decode(request.offer, JoinOffer)
+        if self._needs_certificate(token):
+            name = offer.side.membership.own.name
+            await self._local.admission.check_datacenter(name, request.signature, request.signed_part)
         self._require_valid_certificate()
         await self._require_level()
         own = await self._add(offer.side, offer.choices)
@@ -255,10 +264,7 @@ class WanJoin:
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, choices: JoinChoices | None) -> str:
         async with authenticated_connection(address, token, LINK_HELLO, CONNECT_TIMEOUT_S) as server:
-            offer = encode(JoinOffer(_names_only(await self._side()), choices))
-            proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
-            request = LinkJoin(token.public_part, offer, proof)
-            other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), JoinSide)
+            other = await self._exchange_sides(server, token, choices)
         # The other end has stored the link. If this side has changed since its offer, an operator can repeat the
         # join with new choices, but a rejected automatic join would leave that link down.
         own = await self._add(other, choices, is_settled=choices is None)
@@ -267,6 +273,25 @@ class WanJoin:
                 await self._role.follow_if_new(other.primary)
             await self._role.share()
         return other.membership.own.name
+
+    async def _exchange_sides(
+        self, server: AuthenticatedServer, token: JoinToken, choices: JoinChoices | None
+    ) -> JoinSide:
+        """Send this side, and return the other. Only the response has the name that its certificate must have."""
+        admission = self._local.admission
+        signed = await server_signature(server, token.public_part) if self._needs_certificate(token) else None
+        if signed is not None and not signed[0]:  # before the other side stores a link that cannot work
+            await admission.check_datacenter("", *signed)
+        offer = encode(JoinOffer(_names_only(await self._side()), choices))
+        proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
+        request = LinkJoin(token.public_part, offer, proof)
+        if token.shared:
+            with suppress(PkiError):  # the other side may not need it
+                request = replace(request, signature=await admission.sign(request.signed_part))
+        other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), JoinSide)
+        if signed is not None:
+            await admission.check_datacenter(other.membership.own.name, *signed)
+        return other
 
     def on_links_changed(self) -> None:
         """Retry at once when the first link appears or the last one disappears, so that `retry_error` is current."""
@@ -334,7 +359,7 @@ class WanJoin:
         outcomes = await asyncio.gather(*map(attempt, addresses))
         errors = {address: error for address, error in zip(addresses, outcomes, strict=True) if error is not None}
         self._was_removed = any(error.reason == REMOVED for error in errors.values())
-        # Links outlast `lictor secure`, and so do the addresses in the configuration.
+        # Links outlast `lictor secure` and the certificates, and so do the addresses in the configuration.
         expected = (SAME_CLUSTER, SECURED) if self._local.has_links() else (SAME_CLUSTER,)
         problems = (f"{address}: {error}" for address, error in errors.items() if error.reason not in expected)
         return None in outcomes, "; ".join(problems)

@@ -12,6 +12,14 @@ from node.config.settings import SERVER
 from node.errors import PkiError
 from node.security.tls.consul_certificates import ConsulCertificates
 
+DERIVED_KEYS = "the TLS certificate is not usable, so any host with `encrypt` can derive the keys of a new cluster"
+
+
+def configured_certificates(agent: ConsulAgent) -> ConsulCertificates | None:
+    """Return the agent's certificates without checking them; None if its configuration names none."""
+    files = agent.joining.tls_files
+    return ConsulCertificates(**asdict(files)) if files is not None else None
+
 
 def usable_certificates(
     agent: ConsulAgent, warn: Callable[[str], object], *, has_joined: bool = False
@@ -38,7 +46,8 @@ def usable_certificates(
             warn(f"no server can join through this one until its TLS certificate is usable: {error}")
             return certificates
         if joining.secret and agent.server:
-            warn(f"{UNVERIFIED}: {error}")
+            unverified = UNVERIFIED if joining.tls.verify_server_hostname else DERIVED_KEYS
+            warn(f"{unverified}: {error}")
         elif joining.secret or joining.token_file or joining.trusts_network or joining.bootstrap_expect == 1:
             warn(f"the TLS certificates are not used for joining: {error}")
         else:

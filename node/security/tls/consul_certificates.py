@@ -67,8 +67,8 @@ class ConsulCertificates:
         chain = b"".join(map(certificate_pem, _certificates(pair.certificate)))
         return msgspec.msgpack.encode(Signature(chain, value))
 
-    def verify(self, signature: bytes, message: bytes) -> str:
-        """Return the role of a message's signer; empty if there is no signature."""
+    def verify(self, signature: bytes, message: bytes, datacenter: str = "") -> str:
+        """Return the signer's role in a datacenter, by default this agent's; empty if there is no signature."""
         if not signature:
             return ""
         try:
@@ -86,7 +86,7 @@ class ConsulCertificates:
             raise PkiError(f"the TLS certificate has expired, or was not issued by {self.ca} ({error})") from None
         except (msgspec.MsgspecError, InvalidSignature, UnsupportedAlgorithm, ValueError):
             raise PkiError("the signature with the TLS certificate is invalid") from None
-        return SERVER if self._has_server_name(leaf) or not self.checks_server_name() else CLIENT
+        return SERVER if self._has_server_name(leaf, datacenter) or not self.checks_server_name() else CLIENT
 
     def checks_server_name(self) -> bool:
         """Whether a server's certificate needs the name. Otherwise any will do, as in Consul."""
@@ -94,12 +94,13 @@ class ConsulCertificates:
             return self.verify_server_hostname
         return self._has_server_name(_certificates(read_pem(self.cert_file, CERTIFICATE))[0])
 
-    def _has_server_name(self, certificate: x509.Certificate) -> bool:
+    def _has_server_name(self, certificate: x509.Certificate, datacenter: str = "") -> bool:
         try:
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except x509.ExtensionNotFound:
             return False
-        accepted = (self.server_name, "*." + self.server_name.partition(".")[2])
+        _, own_datacenter, domain = self.server_name.split(".", 2)
+        accepted = [f"{host}.{datacenter.lower() or own_datacenter}.{domain}" for host in ("server", "*")]
         return any(name.lower() in accepted for name in names.get_values_for_type(x509.DNSName))
 
     def _roots(self) -> list[x509.Certificate]:

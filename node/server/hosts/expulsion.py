@@ -128,7 +128,10 @@ def tokenless_way_back(policy: JoinPolicy, *, is_secured: bool = False) -> str:
     new_key = "set a new `encrypt` key from `lictor keygen` on all hosts, and restart the servers"
     if policy.key != PUBLIC_JOIN_KEY:
         first = "To prevent that," if is_secured else "Run `lictor secure`, then"
-        return f"if it has the `encrypt` key, it can join again. {first} {new_key}"
+        credentials = "the `encrypt` key"
+        if policy.refusal(CLIENT, Proof()):
+            credentials += " and its TLS certificate"
+        return f"if it has {credentials}, it can join again. {first} {new_key}"
     if policy.refusal(CLIENT, Proof("", False)):
         return f"its TLS certificate from the Consul configuration can admit it again. To prevent that, {new_key}"
     return f"any host that reaches the servers can join again. To prevent that, {new_key}"

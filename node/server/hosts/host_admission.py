@@ -8,12 +8,12 @@ import msgspec
 
 from node.backend.acl.tokens import TokenResolver
 from node.backend.protocol.wire import JoinRequest
-from node.config.settings import CLIENT
+from node.config.settings import CLIENT, SERVER
 from node.errors import PkiError, Refused
 from node.security.join_port.admission import JoinPolicy, Proof
 from node.security.join_port.port import Certificates
 from raftstate.acl import WRITE
-from raftstate.model.reason_codes import NOT_ADMITTED
+from raftstate.model.reason_codes import NOT_ADMITTED, SECURED
 from raftstate.model.rows.acl import ANONYMOUS_ID
 
 
@@ -41,6 +41,31 @@ class HostAdmission(msgspec.Struct, frozen=True):
         proof = Proof(certificate, role == CLIENT and await self._may_register(request))
         if refusal := self.policy.refusal(role, proof):
             raise Refused(f"{request.node} cannot join: {refusal}{detail}", reason=NOT_ADMITTED, http_status=403)
+
+    @property
+    def verifies_datacenters(self) -> bool:
+        """Whether ``encrypt`` alone is not enough to federate."""
+        return self.policy.verifies_servers
+
+    async def check_datacenter(self, name: str, signature: bytes, message: bytes) -> None:
+        """Raise Refused unless a server of that datacenter has signed the message.
+
+        The reason is the one that a linked datacenter expects when it repeats its join. That of 0.13.0 does not sign.
+        """
+        detail = ""
+        try:
+            certificates = self.certificates
+            if certificates and await asyncio.to_thread(certificates.verify, signature, message, name) == SERVER:
+                return
+        except PkiError as error:
+            detail = f" ({error})"
+        raise Refused(
+            "the servers verify certificates, so `encrypt` alone does not federate: the other datacenter needs a TLS "
+            f"certificate for server.DATACENTER.DOMAIN from their CA{detail}. Or, use a token from "
+            "`lictor join-token create -role datacenter`",
+            reason=SECURED,
+            http_status=403,
+        )
 
     async def _may_register(self, request: JoinRequest) -> bool:
         if self.tokens is None or not request.acl_token:
