@@ -44,6 +44,7 @@ class ServiceRecords:
             service.port_ranks,
             service.owner,
             {check.row.check_id: check.owner for check in checks},
+            service.has_released_ports,
         )
 
     def merged(
@@ -80,6 +81,7 @@ class ServiceRecords:
             port_ranks=self._local.claims.ranks(row, before.port_ranks if before else {}, is_bound=is_bound),
             owner=before.owner if is_bound and before is not None else owner,
             check_owners={item.check.check_id: item.owner for item in owned_checks},
+            has_released_ports=before is not None and before.has_released_ports,
         )
 
     def _merged_checks(

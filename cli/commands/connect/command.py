@@ -349,7 +349,13 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
         register_check(api, instance)
 
     from node.processes.sidecar.plan import SidecarPlan
-    from node.processes.sidecar.ports import require_unclaimed, sidecar_ports, standby_ports, upstream_claim
+    from node.processes.sidecar.ports import (
+        require_unclaimed,
+        sidecar_ports,
+        standby_ports,
+        upstream_claim,
+        warn_of_held_ports,
+    )
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or app["Address"]
@@ -361,6 +367,7 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
             upstream_claim(spec.registration(spec.bind_port), instance, name, is_job=wraps_app) for spec in upstreams
         ]
         require_unclaimed(startup, [PortClaim(host, public_port, instance, name), *wanted], strict=is_shared)
+        warn_of_held_ports(startup, wanted)
     return SidecarPlan(
         service=name,
         service_id=instance,

@@ -8,7 +8,7 @@ import shlex
 import msgspec
 from msgspec.structs import replace
 
-from node.agent.local import LocalState, SidecarOrigin
+from node.agent.local import LocalService, LocalState, SidecarOrigin
 from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
 from node.config.definitions.services_and_checks import BadDefinition, CheckDefinition, ServiceDefinition
@@ -55,6 +55,8 @@ class SidecarDefinitions:
             return registered.definition, registered.origin
         # The app's port may have changed since the sidecar process started.
         port = registered.definition.proxy.local_service_port
+        if definition.tags:  # it may have read overridden tags, which have changed since
+            definition = replace(definition, tags=registered.definition.tags)
         return _with_app_port(definition, port), registered.origin
 
     def complete(self, definition: ServiceDefinition, *, note: str = "") -> ServiceDefinition:
@@ -96,7 +98,7 @@ class SidecarDefinitions:
             checks=_checks(sidecar_id, target, note),
             connect=None,
             # As in Consul, the sidecar inherits these fields from the app, because subsets select by them.
-            tags=definition.tags or app.tags,
+            tags=_defined_tags(definition, self._local.services[target]),
             meta=definition.meta or {key: value for key, value in app.meta.items() if not key.startswith("consul-")},
             weights=definition.weights or app.weights,
             locality=definition.locality or app.locality,
@@ -129,6 +131,16 @@ class SidecarDefinitions:
             sidecar.requested = requested
         changed = updated.to_row(self._local.node) != registered.definition.to_row(self._local.node)
         return (updated, registered.origin) if changed else None
+
+
+def _defined_tags(sidecar: ServiceDefinition, app: LocalService) -> tuple[str, ...]:
+    """Return a sidecar's own tags, or else those of its app's definition, which the catalog may override.
+
+    A process sends back the tags that it has read from its registration. Those are inherited if the app has them.
+    """
+    if sidecar.tags and sidecar.tags != app.row.tags:
+        return sidecar.tags
+    return app.definition.tags
 
 
 def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:

@@ -2082,6 +2082,7 @@ class SidecarStartup(TypedDict):
     """`node.api.http.responses.connect.SidecarStartup`."""
 
     ReservedPorts: list[int]
+    HeldPorts: NotRequired[list[int]]
     UpstreamPorts: dict[str, int]
     Declared: bool
     ClaimedPorts: NotRequired[list[PortClaim]]

@@ -76,6 +76,16 @@ def require_unclaimed(startup: Startup, wanted: Iterable[PortClaim], *, strict: 
             raise SidecarError(f"{owner.conflict}. Choose another port, or deregister that instance")
 
 
+def warn_of_held_ports(startup: Startup, wanted: Iterable[PortClaim]) -> None:
+    """Print a warning for each fixed upstream port that another instance's app may still call."""
+    for claim in wanted:
+        if startup.is_local and claim.port in startup.held_ports:
+            note(
+                f"{label()}Upstream {claim.upstream} takes port {claim.port} from another instance's stopped "
+                "sidecar. If that app still runs, its calls now reach this upstream. Stop it, or choose another port"
+            )
+
+
 def upstream_claim(
     registration: Mapping[str, Any], instance: str, service: str, *, is_job: bool = False
 ) -> PortClaim:

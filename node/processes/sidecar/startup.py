@@ -92,6 +92,8 @@ class Startup(Wire, frozen=True):
 
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""
+    held_ports: frozenset[int] = frozenset()
+    """The upstream ports of other instances' stopped sidecars, which their apps may still call."""
     upstream_ports: dict[str, int] = {}
     """By upstream name: the local ports that the sidecar had when it was last deregistered."""
     declared: bool = False

@@ -52,12 +52,16 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
         for claim in agent.local.claims.closed_to(sidecar_id, instance)
     ]
     app = agent.local.services.get(instance)
+    previous = app.upstream_ports if app is not None and app.row.service == service else {}
+    own = {*previous.values(), *(claim.port for claim in agent.local.claims.made_by(sidecar_id))}
+    held = agent.local.held_ports() - own
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
     own_defaults = agent.cache.rows("config.get", {"kind": "service-defaults", "name": service})
     return json_response(
         SidecarStartup(
-            reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
-            upstream_ports=app.upstream_ports if app is not None and app.row.service == service else {},
+            reserved_ports=sorted(port for port in reserved | held if port in AUTOMATIC_PORTS),
+            held_ports=sorted(held),
+            upstream_ports=previous,
             declared=declared,
             claimed_ports=claims,
             sibling_ports=_sibling_ports(ctx, service, instance),

@@ -26,6 +26,8 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
 
     reserved_ports: list[int]
     """Ports registered by the node's other services and sidecars, whether or not they are running."""
+    held_ports: list[int]
+    """The upstream ports of other instances' stopped sidecars, which their apps may still call."""
     upstream_ports: dict[str, int]
     """By upstream name: the local ports that the instance's sidecar had when it was last deregistered."""
     declared: bool
