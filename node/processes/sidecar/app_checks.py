@@ -1,7 +1,10 @@
-"""The health check that Lictor adds when it registers an instance for the user.
+"""The health checks that Lictor adds to an instance.
 
-An app with a port has a TCP check. One without has a TTL check, which passes while ``lictor connect -register`` runs.
-Without either check, nothing would detect that the sidecar and app were killed.
+If Lictor registers the instance, an app with a port has a TCP check. One without has a TTL check, which passes while
+``lictor connect -register`` runs. Without either check, nothing would detect that the sidecar and app were killed.
+
+A wrapped command without a port also gets a critical check when it fails. That one is separate, so that it replaces
+none of the user's checks.
 """
 
 from __future__ import annotations
@@ -11,14 +14,18 @@ import contextlib
 from typing import Any
 
 from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
 from proxy.net.jobs import rounds
-from raftstate.model.rows.catalog import SIDECAR_CHECK
+from raftstate.model.rows.catalog import CRITICAL, SIDECAR_CHECK
 from raftstate.model.values.address import host_port
 from raftstate.user_errors import UserFacingError
 
 TTL = "30s"
 INTERVAL_S = 10.0
 APP_CHECK = "App listening"
+COMMAND_CHECK = "Command running"
+_COMMAND_TTL = "8760h"
+"""The check is never refreshed. Its expiry would only replace its output."""
 
 
 def app_check(address: str, port: int, *, supervised: bool = False) -> dict[str, Any]:
@@ -61,3 +68,23 @@ async def keep_passing(api: ApiClient, instance: str) -> None:
 
 def _check_id(instance: str) -> str:
     return f"service:{instance}"
+
+
+def report_failure(api: ApiClient, instance: str, failure: str) -> None:
+    """Make an instance critical because its command has failed, until `clear_failure`. Raises UserFacingError."""
+    check_id = _command_check_id(instance)
+    api.agent.register_check({"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _COMMAND_TTL})
+    api.agent.update_check(check_id, CRITICAL, failure)
+
+
+def clear_failure(api: ApiClient, instance: str) -> None:
+    """Remove the check of `report_failure`, if there is one. Raises UserFacingError."""
+    try:
+        api.agent.deregister_check(_command_check_id(instance))
+    except Rejected as error:
+        if error.status != 404:
+            raise
+
+
+def _command_check_id(instance: str) -> str:
+    return f"service:{instance}:command"

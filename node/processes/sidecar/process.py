@@ -8,6 +8,7 @@ import logging
 import os
 import signal
 import subprocess
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 
@@ -39,6 +40,7 @@ from proxy.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
 
 APP_KILL_AFTER_S = 30.0
 """How long the programs of a stopped command may take to shut down. It is a pod's default grace period."""
+_STOP_REQUESTS: frozenset[int] = frozenset((signal.SIGTERM, signal.SIGINT))
 
 
 class SidecarProcess:
@@ -85,7 +87,7 @@ class SidecarProcess:
         self._handle_signals()
         self._watchers.append(asyncio.ensure_future(self._take_over()))
         try:
-            code = await runner.serve(self._run_child if self._plan.command else None)
+            code = await runner.serve(self._run_command if self._plan.command else None)
             if code is None:  # a signal came before the app was started
                 return 128 + self._signals[0] if self._plan.command else 0
             return code
@@ -122,6 +124,18 @@ class SidecarProcess:
         if not keeper.stop_requested:
             self.runner.fatal_error = f"the sidecar (process {keeper.pid}) has exited, so the app was killed"
             namespace.kill_app()
+
+    async def _run_command(self) -> int:
+        """Run the child, and report it if it fails unasked."""
+        try:
+            code = await self._run_child()
+        except SidecarError as error:
+            await self.runner.command_failed(str(error))
+            raise
+        is_stopping = self._stop_child_task is not None
+        if not is_stopping and has_failed(code, self._child_signals):
+            await self.runner.command_failed(f"the command has exited with status {code}")
+        return code
 
     async def _run_child(self) -> int:
         variables = {**os.environ, **environment(self.runner.upstream_addresses())}
@@ -216,6 +230,16 @@ class SidecarProcess:
         if not has_reached(child.pid, is_for_group=is_for_group):
             with suppress(ProcessLookupError):
                 os.kill(child.pid, number)  # send_signal() may reap the child, and lose its exit status
+
+
+def has_failed(code: int, forwarded: Collection[int]) -> bool:
+    """Whether a command with this exit code has failed, although nobody asked it to stop.
+
+    ``forwarded``: the signals that it got through its sidecar. SIGTERM and SIGINT may also reach it directly.
+    """
+    if code == 0 or _STOP_REQUESTS.intersection(forwarded):
+        return False
+    return code not in {exit_code(-number) for number in _STOP_REQUESTS.union(forwarded)}
 
 
 def prepare_logging(*, verbose: bool) -> LogBacklog:

@@ -17,7 +17,7 @@ import msgspec
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
-from node.processes.sidecar.app_checks import keep_passing
+from node.processes.sidecar.app_checks import clear_failure, keep_passing, report_failure
 from node.processes.sidecar.app_process import wait_for_app_exit
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.plan import SidecarPlan
@@ -319,6 +319,8 @@ class Runner:
                 return 0  # drained through the admin endpoint
             if stopped.done() and not ready.done():
                 return None
+            if not (self.plan.app_port or self.plan.shared or self.plan.gateway or self.replaces):
+                await self._update_command_check(clear_failure)
             if run_app is None:
                 await asyncio.wait({running, stopped}, return_when=asyncio.FIRST_COMPLETED)
                 return 0
@@ -329,6 +331,17 @@ class Runner:
         finally:
             stopped.cancel()
             ready.cancel()
+
+    async def command_failed(self, failure: str) -> None:
+        """Report the failure of the app's command. If the app has a port, its own check does that."""
+        if not (self.plan.app_port or self.plan.deregister_app):
+            await self._update_command_check(partial(report_failure, failure=failure))
+
+    async def _update_command_check(self, update: Callable[[ApiClient, str], None]) -> None:
+        try:
+            await asyncio.to_thread(update, self.api.copy_with(wait_s=DEREGISTER_WAIT_S), self.plan.service_id)
+        except UserFacingError as error:
+            log_status(f"cannot update the health of {self.plan.service_id}: {error}")
 
     async def _drain(self) -> None:
         """Stop accepting calls, and wait for those in flight to finish."""
