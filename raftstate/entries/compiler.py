@@ -32,7 +32,7 @@ from raftstate.entries.kinds.service_resolver import (
 )
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
-from raftstate.entries.schema import BadEntry, NamespacedSchema
+from raftstate.entries.schema import BadEntry, Duration, NamespacedSchema
 from raftstate.model.levels import LEVEL
 from raftstate.model.proxy import plan as model
 from raftstate.model.proxy.plan import (
@@ -137,8 +137,8 @@ def route_to(next_node: str, match: Match, destination: Destination) -> Route:
         match=match,
         next_node=next_node,
         prefix_rewrite=destination.prefix_rewrite,
-        request_timeout_s=parse_duration_s(destination.request_timeout),
-        idle_timeout_s=parse_duration_s(destination.idle_timeout),
+        request_timeout_s=_route_timeout_s(destination.request_timeout),
+        idle_timeout_s=_route_timeout_s(destination.idle_timeout),
         num_retries=destination.num_retries or (1 if retries else 0),
         retry_on_connect_failure=destination.retry_on_connect_failure,
         retry_on=destination.retry_on,
@@ -146,6 +146,11 @@ def route_to(next_node: str, match: Match, destination: Destination) -> Route:
         request_headers=destination.request_headers or HeaderChange(),
         response_headers=destination.response_headers or HeaderChange(),
     )
+
+
+def _route_timeout_s(timeout: Duration) -> float:
+    seconds = parse_duration_s(timeout)
+    return model.NO_TIMEOUT_S if seconds < 0 else seconds
 
 
 class _Compiler:

@@ -51,6 +51,8 @@ class Schema(Wire, frozen=True):
     required_fields: ClassVar[tuple[str, ...]] = ()
     """String fields that must not be empty."""
 
+    allows_negative_durations: ClassVar[bool] = False
+
     def problems(self) -> Problems:
         """Yield the errors that replicas also check for. This must accept everything that an older release did."""
         return iter(())
@@ -111,12 +113,14 @@ def count_problems(items: Any, field: str) -> Problems:
         yield field, f"has {len(items)} items; the maximum is {ITEMS_MAX}"
 
 
-def duration_problems(value: Duration, field: str) -> Problems:
+def duration_problems(value: Duration, field: str, *, allows_negative: bool = False) -> Problems:
     """Reject anything but a duration of up to a year."""
     try:
         seconds = parse_duration_s(value)
     except ValueError as error:
         yield field, str(error)
+        return
+    if allows_negative and seconds < 0:
         return
     if not 0 <= seconds <= 86_400 * 366:
         yield field, f"{value!r} must be between 0 and a year"

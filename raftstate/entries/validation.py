@@ -57,7 +57,8 @@ def problems_of(entry: Any, *, check_tenancy: bool) -> Problems:
     """Yield the errors that replicas check for. ``check_tenancy``: also check ``Namespace`` and ``Partition``."""
     for at, part in _parts(entry, ""):
         for name, field in _durations(type(part)):
-            yield from duration_problems(getattr(part, field), _path(at, name))
+            allows_negative = isinstance(part, Schema) and part.allows_negative_durations
+            yield from duration_problems(getattr(part, field), _path(at, name), allows_negative=allows_negative)
         if check_tenancy and isinstance(part, NamespacedSchema) and (part.namespace or part.partition):
             namespace = "" if part.accepts_all_namespaces and part.namespace == "*" else part.namespace
             for name, value in (("Namespace", namespace), ("Partition", part.partition)):

@@ -170,7 +170,7 @@ def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
 
 
 def _needs_level(kind: type[msgspec.Struct]) -> bool:
-    return bool(getattr(kind, "since_level", 0) or _fields(kind))
+    return bool(getattr(kind, "since_level", 0) or hasattr(kind, "needed_level") or _fields(kind))
 
 
 def _structs(form: inspect.Type) -> Iterator[type[msgspec.Struct]]:

@@ -15,6 +15,7 @@ from node.api.envoy.settings import seconds
 from node.api.envoy.types import EnvoyConfig, extension
 from proxy.matching.header_lookup import with_protocol_case
 from raftstate.model.proxy.plan import (
+    NO_TIMEOUT_S,
     HeaderChange,
     Match,
     Plan,
@@ -95,9 +96,9 @@ def http_routes(plan: Plan, upstream: str) -> list[EnvoyConfig]:
 
 
 def _route(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
-    action: EnvoyConfig = {"timeout": seconds(route.request_timeout_s), "retry_policy": _retry(route)}
+    action: EnvoyConfig = {"timeout": _timeout(route.request_timeout_s), "retry_policy": _retry(route)}
     if route.idle_timeout_s:
-        action["idle_timeout"] = seconds(route.idle_timeout_s)
+        action["idle_timeout"] = _timeout(route.idle_timeout_s)
     if route.prefix_rewrite:
         action |= _rewrite(route)
     action |= _destination(plan, upstream, route)
@@ -108,6 +109,11 @@ def _route(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
         **({} if "weighted_clusters" in action else _headers("request", route.request_headers)),
         **_headers("response", route.response_headers),
     }
+
+
+def _timeout(timeout_s: float) -> str:
+    """For Envoy, 0 turns a route's timeout off."""
+    return seconds(0 if timeout_s == NO_TIMEOUT_S else timeout_s)
 
 
 def _destination(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:

@@ -172,6 +172,12 @@ class ResolverEntry(Entry, frozen=True):
 
     unsupported_fields = {"PrioritizeByLocality": (NO_LOCALITY, ("failover", "none"))}
 
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that a redirect beside subsets requires."""
+        if self.redirect is not None and (self.default_subset or (self.subsets and self.redirect.service)):
+            return RequiredLevel(10, "Redirect beside Subsets")
+        return NO_LEVEL
+
     def problems(self) -> Problems:
         subsets = self.subsets or {}
         yield from count_problems(subsets, "Subsets")
@@ -183,9 +189,8 @@ class ResolverEntry(Entry, frozen=True):
         if (redirect := self.redirect) is not None:
             if not (redirect.service or redirect.service_subset or redirect.datacenter or redirect.peer):
                 yield "Redirect", "is empty: set Service or ServiceSubset"
-            conflicting = {"Subsets": subsets and redirect.service, "DefaultSubset": name, "Failover": self.failover}
-            for field in (field for field, value in conflicting.items() if value):
-                yield field, "cannot be combined with Redirect"
+            if self.failover:
+                yield "Failover", "cannot be combined with Redirect"
         for subset in self.failover or {}:
             if subset not in ("*", "") and subset not in subsets:
                 yield f"Failover[{subset!r}]", "there is no such subset"

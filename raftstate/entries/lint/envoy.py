@@ -46,7 +46,7 @@ def differences_in(
         with_timeout = []
         for number, route in enumerate(read_entry(kind, name, body_fields(entry)).routes):
             yield from ((f"Routes[{number}]", row) for row in _in_match(route.http))
-            if route.destination is not None and parse_duration_s(route.destination.request_timeout):
+            if route.destination is not None and parse_duration_s(route.destination.request_timeout) > 0:
                 with_timeout.append(number)
         for number in _harmed_by_ejection(name, with_timeout, entries):
             yield f"Routes[{number}].Destination.RequestTimeout", Difference.CALLER_TIMEOUT

@@ -29,6 +29,8 @@ PEER_HTTP2 = "peer-http2"
 HTTP/2, except upgrades. A gateway that does not know this value uses HTTP/1.1, as for a target without a protocol."""
 HTTP_PROTOCOLS = ("http", "http2", "grpc")
 POLICIES = ("random", "round_robin", "least_request", "ring_hash", "maglev")
+NO_TIMEOUT_S = 1e9
+"""A route's timeout that is turned off. It overrides the other timeouts like any value but 0, and never expires."""
 CONNECT_TIMEOUT_S = 5.0
 NO_INSTANCES = "Service.ID is empty"
 """The filter of a target with a cluster or a port. An older agent ignores both, and must not use any instance."""

@@ -277,6 +277,15 @@ SCENARIOS: dict[str, tuple[str, list[Step]]] = {
             expect("GET /hang", 504, calls=1),
         ],
     ),
+    "a timeout that is turned off": (
+        "site",
+        [
+            route(
+                ({"PathPrefix": "/no-timeout"}, {"RequestTimeout": "-1s", "IdleTimeout": "-1s", "PrefixRewrite": "/"})
+            ),
+            expect("GET /no-timeout", "green-1 /"),
+        ],
+    ),
     "prefix rewrite": (
         "site",
         [

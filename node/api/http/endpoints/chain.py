@@ -14,6 +14,7 @@ from node.api.http.responses.chain import (
     ChainTarget,
 )
 from raftstate.model.proxy.plan import (
+    NO_TIMEOUT_S,
     Balancing,
     HashPolicy,
     HeaderChange,
@@ -123,8 +124,8 @@ def _route(plan: Plan, route: Route) -> dict[str, Any]:
         "Service": _service_at(plan, route.next_node),
         "Namespace": "default",
         "PrefixRewrite": route.prefix_rewrite,
-        "RequestTimeout": format_duration(route.request_timeout_s) if route.request_timeout_s else "",
-        "IdleTimeout": format_duration(route.idle_timeout_s) if route.idle_timeout_s else "",
+        "RequestTimeout": _route_timeout(route.request_timeout_s),
+        "IdleTimeout": _route_timeout(route.idle_timeout_s),
         "NumRetries": route.num_retries,
         "RetryOnConnectFailure": route.retry_on_connect_failure,
         "RetryOn": list(route.retry_on),
@@ -181,3 +182,9 @@ def _target(target: Target, resolver: ResolverNode | None, datacenter: str, trus
     if peer:
         rendered["Peer"] = peer
     return rendered
+
+
+def _route_timeout(timeout_s: float) -> str:
+    if timeout_s == NO_TIMEOUT_S:
+        return format_duration(-1)
+    return format_duration(timeout_s) if timeout_s else ""

@@ -339,3 +339,21 @@ def test_a_chain_is_woken_only_by_its_own_entries() -> None:
     after = log.ask("discovery.chain", service="a")
     assert after.index > before.index
     assert after.value.nodes["resolver:b.default.default.dc1"].connect_timeout_s == 1
+
+
+@pytest.mark.parametrize(
+    ("redirect", "target"),
+    [
+        ({"Service": "new"}, "new.default.default.dc1"),
+        ({"Datacenter": "dc2"}, "v1.web.default.default.dc2"),
+        ({"Service": "web", "ServiceSubset": "v2"}, "v2.web.default.default.dc1"),
+    ],
+)
+def test_a_redirect_comes_before_the_default_subset(redirect: dict[str, str], target: str) -> None:
+    found = plan("web", {(RESOLVER, "web"): {"Redirect": redirect, "Subsets": SUBSETS, "DefaultSubset": "v1"}})
+    assert list(found.targets) == [target]
+
+
+def test_only_a_route_may_have_a_negative_timeout() -> None:
+    with pytest.raises(BadEntry, match="must be between 0 and a year"):
+        check_new_entry(RESOLVER, "web", {"RequestTimeout": "-1s"})

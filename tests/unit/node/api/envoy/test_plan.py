@@ -125,3 +125,15 @@ def test_calls_are_still_attempted_when_every_check_is_critical() -> None:
     cluster = resources(make_snapshot(upstreams=(upstream("web", "tcp", "web-1"),)))[types.CLUSTER][WAY]
     assert cluster["common_lb_config"]["healthy_panic_threshold"]["value"] > 0, "0 turns Envoy's panic mode off"
     assert not cluster.get("close_connections_on_host_health_failure"), "a lost agent must not end live calls"
+
+
+def test_a_negative_timeout_overrides_the_resolvers_and_turns_it_off() -> None:
+    off = {"RequestTimeout": "-1s", "IdleTimeout": "-1s"}
+    entries = {
+        **http_defaults("web"),
+        (ROUTER, "web"): {"Routes": [{"Match": {"HTTP": {"PathPrefix": "/stream"}}, "Destination": off}]},
+        (RESOLVER, "web"): {"RequestTimeout": "2s"},
+    }
+    stream, rest = compiled("http", entries)[types.ROUTES][WAY]["virtual_hosts"][0]["routes"]
+    assert (stream["route"]["timeout"], stream["route"]["idle_timeout"]) == ("0s", "0s")
+    assert rest["route"]["timeout"] == "2s"
