@@ -156,3 +156,18 @@ async def test_a_denial_warns_while_the_destinations_agent_is_down(node: Node, d
         assert ["the agent is down on far" in text for text in await warnings(node, DENY, path)] == expected
     assert await warnings(node, {"Action": "allow"}, path) == []
     assert await warnings(node, DENY, "/v1/connect/intentions/exact?source=api&destination=web") == []
+
+
+async def test_permissions_for_every_destination_warn_of_each_tcp_service(node: Node) -> None:
+    permissions = {"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}
+    for_all = entry({"Name": "web"} | permissions, name="*")
+    await node.put("/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    assert not await warnings(node, for_all)
+    await node.put("/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
+    proxy = {"DestinationServiceName": "cache", "Config": {"protocol": "tcp"}}
+    await register(node, "far", {"Service": "in-front", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy})
+    single = [{"Intention": {"SourceName": "job", "DestinationName": "*"} | permissions}]
+    for texts in await warnings(node, for_all), await warnings(node, single, "/v1/batch"):
+        assert [text.split("also apply to ")[1].split(",")[0] for text in texts] == ["cache", "db"]
+    assert not await warnings(node, entry({"Name": "web"} | permissions))
+    assert not await warnings(node, entry({"Name": "web", "Action": "allow"}, name="*"))
