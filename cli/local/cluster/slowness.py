@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -78,3 +78,12 @@ def expand_servers(words: Iterable[str], servers: Sequence[str]) -> list[str]:
     for word in words:
         names += servers if word in ("server", "servers") and word not in servers else [word]
     return names
+
+
+def can_write_within(
+    wait_s: float, slow: Mapping[str, Slowness], servers: Collection[str], connected: Collection[str]
+) -> bool:
+    """Whether a quorum of the servers is connected, with disks that can store a write within this time."""
+    stalled = {name for name, slowness in slow.items() if slowness.disk_s >= wait_s}
+    writers = set(servers).intersection(connected) - stalled
+    return 2 * len(writers) > len(servers)

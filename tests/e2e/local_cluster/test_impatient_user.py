@@ -528,3 +528,44 @@ def test_down_deletes_only_the_certificates_that_nodes_of_0_12_have_rewritten(pr
     follow(project, project.run("cluster status", code=1))
     assert all(file.exists() for file in own_files)
     project.run(up)
+
+
+def test_apps_do_not_inherit_the_shells_other_cluster(project, monkeypatch):
+    write(project, "[services.app]\ncommand = \"sh -c 'env > app.env; exec sleep 600'\"\n")
+    monkeypatch.setenv("LICTOR_CLUSTER_DIR", "other")
+    project.run(UP, "-dir lictor-data")
+    assert "LICTOR_CLUSTER_DIR" not in (project.directory / "app.env").read_text()
+    monkeypatch.setenv("LICTOR_CLUSTER_DIR", "lictor-data")
+    project.run("cluster restart app")
+    assert f"LICTOR_CLUSTER_DIR={project.directory / 'lictor-data'}\n" in (project.directory / "app.env").read_text()
+
+
+def test_a_crashed_worker_is_critical_until_it_starts_again(project):
+    worker = "[services.worker]\ncommand = \"sh -c 'until [ -e crash ]; do sleep 0.1; done; exit 3'\"\n"
+    later = '[services.later]\ncommand = "sleep 600"\nready = ["sh", "ready.sh"]\n'
+    write(project, worker + later)
+    waits = f"until {shlex.join(LICTOR)} cluster status | grep 'worker-1.*dead'; do sleep 0.1; done"
+    (project.directory / "ready.sh").write_text(f"touch crash; {waits}")
+    assert "the cluster is up, but worker-1 failed" in project.run(UP, code=1).stderr
+    assert "'Command running' is critical" in project.run("status -strict -http-addr server-1", code=None).stdout
+    assert "exited with status 3" in project.run("health -http-addr server-1 worker", code=None).stdout
+    (project.directory / "crash").unlink()
+    project.run("cluster start worker")
+    assert project.status()["worker-1"]["health"] == "passing"
+    project.run("cluster stop worker")
+    assert project.status()["worker-1"]["health"] != "critical"
+
+
+def test_a_broken_edit_never_replaces_the_last_good_replica(project):
+    api = '[services.api]\ncommand = "sleep 600"\nreplicas = 2\nready = "true"\nready_timeout = "60s"\n'
+    write(project, api)
+    project.run(UP)
+    before = pids(project)
+    file = project.directory / "cluster.toml"
+    edit(file, '"true"\nready_timeout = "60s"', '"false"\nready_timeout = "5s"')
+    for _ in range(2):
+        assert "api-1 " in project.run(UP, code=1).stderr
+        assert pids(project)["api-2"] == before["api-2"]
+    edit(file, '"false"\nready_timeout = "5s"', '"echo"\nready_timeout = "60s"')
+    project.run(UP)
+    assert pids(project)["api-2"] not in (0, before["api-2"])

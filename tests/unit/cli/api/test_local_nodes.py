@@ -10,6 +10,7 @@ import pytest
 from cli.api import local_nodes
 from cli.api.client import Api
 from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address, process_stat
+from cli.errors import CliError
 from cli.terminal.flags import Args
 
 ADDRESSES = {"client-1": "127.0.0.1:8500", "server-1": "127.0.0.1:8520"}
@@ -71,7 +72,6 @@ SERVER = ADDRESSES["server-1"]
         (["client-1"], "", {"LICTOR_HTTP_ADDR": SERVER}, {}, SERVER),
         (["client-1"], "", {}, {"http-addr": SERVER}, SERVER),
         (["client-1"], "", {"CONSUL_HTTP_ADDR": "127.0.0.1:1"}, {}, "127.0.0.1:1"),
-        (["client-1"], "", dict.fromkeys(("CONSUL_HTTP_ADDR", "LICTOR_APP_AGENT"), "127.0.0.1:1"), {}, "127.0.0.1:1"),
     ],
 )
 def test_an_app_falls_back_from_its_agent_unless_the_user_chose_it(
@@ -86,3 +86,18 @@ def test_an_app_falls_back_from_its_agent_unless_the_user_chose_it(
     api = Api.of(Args(flags, [], []))
     assert api.address == expected
     assert "cluster start 127." not in api.unreachable_advice
+
+
+def test_an_app_uses_the_cluster_that_it_names(directory, monkeypatch):
+    write_cluster(directory, "client-1")
+    monkeypatch.setattr(local_nodes, "is_listening", lambda address: True)
+    for name in ("CONSUL_HTTP_ADDR", "LICTOR_APP_AGENT"):
+        monkeypatch.setenv(name, "127.0.0.1:1")
+    monkeypatch.setenv("LICTOR_HTTP_ADDR", "")
+    monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(directory))
+    assert Api.of(Args({}, [], [])).address == CLIENT
+    monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(directory / "mistyped"))
+    with pytest.raises(CliError, match="Check LICTOR_CLUSTER_DIR"):
+        Api.of(Args({}, [], []))
+    monkeypatch.delenv("LICTOR_CLUSTER_DIR")
+    assert Api.of(Args({}, [], [])).address == "127.0.0.1:1"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from cli.errors import UserFacingError
 from cli.local.cluster import settling
 from cli.local.cluster.slowness import Slowness
+from cli.local.cluster.supervisor import Supervisor
 
 SERVERS = ["s1", "s2", "s3"]
 FAILED = "the leader does not list client-1 as alive"
@@ -59,3 +61,10 @@ def test_a_wait_for_only_the_nodes_ends_with_a_warning(monkeypatch, capsys):
     assert not capsys.readouterr().err
     settling.settle_nodes(cluster_with(monkeypatch, []), 0.1)
     assert FAILED in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("disks", "outcome"), [([], ""), ([1, 1, 1], ""), ([60], ""), ([60, 60], "has started")])
+def test_a_start_does_not_wait_for_a_write_that_stalled_disks_prevent(monkeypatch, disks, outcome):
+    cluster = cluster_with(monkeypatch, disks)
+    cluster.pending_step = lambda name: FAILED
+    assert Supervisor._start_outcome(cluster, "client-1", time.monotonic(), is_connected=True) == outcome
