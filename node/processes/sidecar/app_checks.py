@@ -16,7 +16,7 @@ from typing import Any
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from proxy.net.jobs import rounds
-from raftstate.model.rows.catalog import CRITICAL, SIDECAR_CHECK
+from raftstate.model.rows.catalog import CRITICAL, SIDECAR_CHECK, WARNING
 from raftstate.model.values.address import host_port
 from raftstate.user_errors import UserFacingError
 
@@ -73,7 +73,8 @@ def _check_id(instance: str) -> str:
 def report_failure(api: ApiClient, instance: str, failure: str) -> None:
     """Make an instance critical because its command has failed, until `clear_failure`. Raises UserFacingError."""
     check_id = _command_check_id(instance)
-    api.agent.register_check({"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _COMMAND_TTL})
+    check = {"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _COMMAND_TTL}
+    api.agent.register_check(check | {"Status": WARNING})  # the catalog gets an output only with a new status
     api.agent.update_check(check_id, CRITICAL, failure)
 
 
