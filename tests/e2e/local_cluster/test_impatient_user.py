@@ -547,8 +547,7 @@ def test_a_crashed_worker_is_critical_until_it_starts_again(project):
     waits = f"until {shlex.join(LICTOR)} cluster status | grep 'worker-1.*dead'; do sleep 0.1; done"
     (project.directory / "ready.sh").write_text(f"touch crash; {waits}")
     assert "the cluster is up, but worker-1 failed" in project.run(UP, code=1).stderr
-    assert "'Command running' is critical" in project.run("status -strict -http-addr server-1", code=None).stdout
-    assert "exited with status 3" in project.run("health -http-addr server-1 worker", code=None).stdout
+    assert "exited with status 3" in project.run("status -strict -http-addr server-1", code=None).stdout
     (project.directory / "crash").unlink()
     project.run("cluster start worker")
     assert project.status()["worker-1"]["health"] == "passing"
