@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from raftstate.entries import INTENTIONS
 from raftstate.model.rows.acl import Policy, Role
-from raftstate.state import acl, config_entries, entry_jwt, intentions, kv
+from raftstate.state import acl, config_entries, entry_fields, intentions, kv
 from raftstate.state import commands as c
 from raftstate.state.in_use import require_unused
 from raftstate.state.refusal import CONFLICT, Refused
@@ -29,12 +30,19 @@ def batch(step: Step, command: c.Batch) -> bool:
                 raise Refused(CONFLICT, "its check-and-set index does not match, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
-    entry_jwt.remove_unused(step)
+    entry_fields.after_batch(step, _stated_entries(command))
     if changed_keys:
         after = config_entries.all_entries(step.store)
         require_unused(step.store, before.keys() - after.keys())
         config_entries.require_valid_chains(step, {key: after.get(key) for key in changed_keys}, before)
     return True
+
+
+def _stated_entries(command: c.Batch) -> set[str]:
+    """Return the services for which a batch writes the ``service-intentions`` entry, or its JWT."""
+    items = [change.command for change in command.changes]
+    whole = {item.name for item in items if isinstance(item, c.SetConfigEntry) and item.kind == INTENTIONS}
+    return whole | {item.service for item in items if isinstance(item, c.SetEntryJwt)}
 
 
 def name_of(command: Any) -> str:
@@ -83,7 +91,7 @@ _DELETIONS = (c.DeleteIntention, c.DeleteConfigEntry, c.KVDelete, c.DeletePolicy
 _HANDLERS: dict[type, Callable[[Step, Any], Any]] = {
     c.UpsertIntention: lambda step, command: intentions.upsert(step, command, within_batch=True),
     c.DeleteIntention: lambda step, command: intentions.delete(step, command, within_batch=True),
-    c.SetEntryJwt: entry_jwt.put,
+    c.SetEntryJwt: lambda step, command: entry_fields.put(step, command, within_batch=True),
     c.SetConfigEntry: lambda step, command: config_entries.put(step, command, within_batch=True),
     c.DeleteConfigEntry: lambda step, command: config_entries.delete(step, command, within_batch=True),
     c.KVSet: kv.kv_set,

@@ -34,7 +34,7 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.ports import port_names_problem
 from raftstate.model.rows.registration_limits import is_mesh_name
 from raftstate.model.values.clusters import cluster_name_problem
-from raftstate.state import entry_jwt, exports
+from raftstate.state import entry_fields, entry_jwt, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey, folded
 from raftstate.state.commands import DeleteIntention, UpsertIntention
@@ -63,7 +63,7 @@ def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) 
     entry_jwt.preserve(step, intention)
     stored = to_plain(put(step, command, intention))
     if not within_batch:
-        entry_jwt.remove_unused(step)
+        entry_fields.after_source_change(step)
     return stored
 
 
@@ -153,7 +153,7 @@ def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) 
     entry_jwt.preserve(step, row)
     remove(step, row)
     if not within_batch:
-        entry_jwt.remove_unused(step)
+        entry_fields.after_source_change(step)
     return True
 
 
@@ -164,7 +164,7 @@ def remove(step: Step, row: Intention) -> None:
     step.touch("intentions")
     step.touch_deleted("intention", row.id)
     for watch in intention_watch_keys(key):
-        step.mark(watch in intentions.by_watch, *watch)
+        entry_jwt.mark_changed(step, watch)
 
 
 def stored_for_pair(store: Store, command: UpsertIntention) -> Intention | None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.replication import DiscardedChange, ObjectChange, ObjectKey, ReplicationState
-from raftstate.state import acl, config_entries, global_objects, hosts
+from raftstate.state import acl, config_entries, entry_jwt, global_objects, hosts
 from raftstate.state.acl import ACL
 from raftstate.state.commands import ClearDiscardedChanges, ReplicateObjects, Reseal, SetReplicationState
 from raftstate.state.entry_jwt import EntryJwt
@@ -156,15 +156,14 @@ def _touch(step: Step, row: Any, *, exists: bool) -> None:
     """Touch the same watch keys as the commands that write and delete such a row."""
     if isinstance(row, EntryJwt):
         step.touch("intentions")
-        watch = global_objects.watch_key(row)
-        step.mark(watch in step.store.intentions.by_watch, *watch)
+        entry_jwt.mark_changed(step, global_objects.watch_key(row))
         return
     if not isinstance(row, Bootstrap):
         step.mark(exists, *global_objects.watch_key(row))
     if isinstance(row, Intention):
         step.touch("intentions")
         for watch in intention_watch_keys(intention_key(row)):
-            step.mark(watch in step.store.intentions.by_watch, *watch)
+            entry_jwt.mark_changed(step, watch)
     elif isinstance(row, ConfigEntry):
         step.touch("config-kind", row.kind)
         step.touch("config-all")

@@ -15,7 +15,8 @@ from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state import commands as c
-from raftstate.state import entry_jwt, kv, levels
+from raftstate.state import kv, levels
+from raftstate.state.entry_jwt import EntryJwt, EntryJwts
 from raftstate.state.families import family_tables
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step
@@ -35,7 +36,7 @@ def scratch_store(
 ) -> Store:
     """Return a store at this release's feature level.
 
-    ``intention_entries`` supply the top-level JWTs, and ``policies`` maps IDs to names.
+    ``intention_entries`` supply the entries' own fields, and ``policies`` maps IDs to names.
     """
     store = Store(family_tables())
     store.index = 1
@@ -49,7 +50,9 @@ def scratch_store(
     for intention in intentions:
         step.put(store.intentions, intention)
     for entry in intention_entries:
-        entry_jwt.record(step, entry["Name"], msgspec.convert(entry.get("JWT"), JwtRequirement | None))
+        jwt = msgspec.convert(entry.get("JWT"), JwtRequirement | None)
+        store.of(EntryJwts).put(entry["Name"], EntryJwt(entry["Name"], jwt, dict(entry.get("Meta") or {})))
     for id, name in policies.items():
         step.put(store.acl_policies, Policy(id, name))
+    store.undo_log.clear()
     return store

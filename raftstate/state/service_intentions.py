@@ -1,8 +1,8 @@
 """``service-intentions`` configuration entries: a view of the intentions of one destination service.
 
 The entry itself is not stored: writing it replaces the service's intentions, and reading it returns them. Only its
-top-level ``JWT`` has its own table, in `raftstate.state.entry_jwt`. Names in the entry are services or
-``service:instance``, never bare instance IDs. Source: Consul's service-intentions entry.
+top-level ``JWT`` and its ``Meta`` have a table; see `raftstate.state.entry_fields`. Names in the entry are services
+or ``service:instance``, never bare instance IDs. Source: Consul's service-intentions entry.
 """
 
 from __future__ import annotations
@@ -16,11 +16,12 @@ import msgspec
 from raftstate.model.rows.intention import WILDCARD, Intention, Permission, as_written, display_action, with_jwt
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
-from raftstate.state import entry_jwt, intentions
+from raftstate.state import entry_fields, entry_jwt, intentions
 from raftstate.state.commands import UpsertIntention
+from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwt, EntryJwts
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.levels import level_of
-from raftstate.state.names import require_service_name
+from raftstate.state.names import require_meta, require_service_name
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, to_plain
@@ -57,6 +58,12 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         parsed_entry = msgspec.convert(entry, _Entry)
     except msgspec.ValidationError as error:
         raise Refused(INVALID, f"the {KIND} entry of {name!r} is invalid: {error}") from error
+    owns_fields = level_of(step.store) >= OWNED_LEVEL
+    if owns_fields and parsed_entry.jwt and "Sources" not in entry and entry_jwt.sources_of(step.store, name):
+        raise Refused(
+            INVALID,
+            f"the {KIND} entry of {name!r} omits Sources: list them, or delete them all with Sources = []",
+        )
     written_keys, keeps_order = set(), level_of(step.store) > 0
     for number, source in enumerate(parsed_entry.sources):
         row = Intention(
@@ -75,6 +82,8 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         )
         command = UpsertIntention(row, resolve=False)
         row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
+        if owns_fields:
+            row = _with_own_meta(step.store, row)
         key = intention_key(intentions.put(step, command, row))
         if key in written_keys:
             raise Refused(INVALID, f"the {KIND} entry of {name!r} lists the source {source.name!r} twice")
@@ -82,11 +91,22 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
     for row in _rows(step.store, name):
         if intention_key(row) not in written_keys:
             intentions.remove(step, row)
-    if written_keys and (parsed_entry.jwt or any(source.jwt for source in parsed_entry.sources)):
+    if owns_fields:
+        require_meta(parsed_entry.meta, "entry")
+        entry_fields.record(step, EntryJwt(name, parsed_entry.jwt, parsed_entry.meta))
+        entry_fields.drop_needless(step, name)
+    elif written_keys and (parsed_entry.jwt or any(source.jwt for source in parsed_entry.sources)):
         entry_jwt.record(step, name, parsed_entry.jwt)
     else:
         entry_jwt.remove(step, name)
     return True
+
+
+def _with_own_meta(store: Store, row: Intention) -> Intention:
+    """A source gets a copy of its entry's ``Meta``, unless it is stored with metadata of its own."""
+    old = store.intentions.rows.get(intention_key(row))
+    own = {} if old is None else entry_fields.own_meta(store, old)
+    return msgspec.structs.replace(row, meta=own) if own else row
 
 
 def delete(step: Step, name: str, cas_index: int | None) -> bool:
@@ -107,29 +127,27 @@ def _new_id(step: Step, name: str, number: int) -> str:
 
 
 def _rows(store: Store, name: str) -> list[Intention]:
-    """Return a service's intentions by descending precedence, as Consul does, then in the order they were written."""
-    rows = intentions.in_order(store.intentions.by_watch.get(("intention-destination", name), {}).values())
-    return sorted(rows, key=lambda row: (-row.precedence, row.position))
+    return sorted(entry_jwt.sources_of(store, name), key=entry_fields.entry_order)
 
 
 def _modify_index(store: Store, name: str) -> int:
-    rows = _rows(store, name)
-    return store.changed_at(("intention-destination", name)) if rows else 0
+    return store.changed_at(("intention-destination", name)) if entry_jwt.has_entry(store, name) else 0
 
 
 def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
-    rows = _rows(store, name)
-    if not rows:
+    if not entry_jwt.has_entry(store, name):
         return None
+    rows = _rows(store, name)
+    modify_index = _modify_index(store, name)
     jwt = entry_jwt.displayed_jwt(store, name)
     return {
         "Kind": KIND,
         "Name": name,
         "Sources": [_source_response(as_written(row), jwt=row.jwt != jwt and not row.denies) for row in rows],
-        "Meta": dict(rows[0].meta),
+        "Meta": dict(entry_fields.meta_of(store, name)),
         **({"JWT": to_plain(jwt)} if jwt is not None else {}),
-        "CreateIndex": min(row.create_index for row in rows),
-        "ModifyIndex": _modify_index(store, name),
+        "CreateIndex": min((row.create_index for row in rows), default=modify_index),
+        "ModifyIndex": modify_index,
     }
 
 
@@ -168,5 +186,6 @@ def get(store: Store, name: str) -> ReadResult:
 
 def list_all(store: Store) -> ReadResult:
     """An entry for each destination service."""
-    names = sorted({key[3] for key in store.intentions.rows if not key[2]})
-    return store.result([_entry_response(store, name) for name in names], ("intentions",))
+    names = {key[3] for key in store.intentions.rows if not key[2]}.union(store.of(EntryJwts).rows)
+    entries = (_entry_response(store, name) for name in sorted(names))
+    return store.result([entry for entry in entries if entry is not None], ("intentions",))

@@ -17,12 +17,15 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
+from raftstate.state import levels
+from raftstate.state.entry_fields import meta_of
 from raftstate.state.entry_jwt import stored_jwt
 from raftstate.state.prepared_queries import PreparedQueries
 from tests.support.state.history import Recorded
 
 SERVICES = ("web", "api", "db")
 JWTS = [{"Providers": [{"Name": name}]} for name in ("okta", "dex")]
+METAS = [{}, {"owner": "ci"}, {"owner": "ops"}]
 STAMPS = ("CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Position")
 
 
@@ -33,7 +36,7 @@ def fields(row):
 def content(store):
     tables = (store.kv, store.intentions, store.config_entries, store.acl_policies, store.acl_roles)
     rows = {(table.name, key): fields(row) for table in tables for key, row in table.rows.items()}
-    return rows | {("jwt", name): stored_jwt(store, name) for name in SERVICES}
+    return rows | {("entry", name): (stored_jwt(store, name), meta_of(store, name)) for name in SERVICES}
 
 
 def key(rng):
@@ -51,6 +54,7 @@ def single_write(rng, store):
         intention_id,
         action=pick(("allow", "deny")),
         jwt=msgspec.convert(pick((None, None, {}, *JWTS)), JwtRequirement | None),
+        meta=pick(METAS),
         ports=pick((msgspec.UNSET, (), ("admin",))),
     )
     policies = tuple(id for id in store.acl_policies.rows if rng.random() < 0.5)
@@ -85,7 +89,7 @@ def any_write(rng, store):
             before, after = (c.TxnKV("set", key(rng), rng.randbytes(1)) for _ in range(2))
             return c.Txn((before, c.TxnKV("delete-tree", folder), after))
         case 3:
-            entry = {"Sources": sources} | rng.choice(({}, {"JWT": JWTS[0]}))
+            entry = {"Sources": sources} | rng.choice(({}, {"JWT": JWTS[0]})) | {"Meta": rng.choice(METAS)}
             return c.SetConfigEntry("service-intentions", rng.choice(SERVICES), entry)
         case 4 | 5:
             return c.Batch(tuple(c.BatchChange(single_write(rng, store), None) for _ in range(4)))
@@ -220,3 +224,16 @@ async def test_a_restore_returns_the_selection_to_its_time_and_writes_what_it_ha
         assert objects(server.store) == {key: row for key, row in (before | differences).items() if row}
         restored += len(differences)
     assert restored
+
+
+async def test_a_write_from_before_the_upgrade_is_undone_with_the_entrys_meta(tmp_path):
+    server = Recorded(tmp_path)
+    server.apply(c.KVSet(levels.KEY, b"9"))
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.apply(c.SetConfigEntry("service-intentions", "db", {"Sources": sources, "Meta": METAS[1], "JWT": JWTS[0]}))
+    state = content(server.store)
+    entry = {"Sources": sources, "Meta": METAS[2], "JWT": JWTS[1]}
+    index = server.apply(c.SetConfigEntry("service-intentions", "db", entry)).index
+    server.apply(c.KVSet(levels.KEY, b"10"))
+    assert await server.undo(index) == []
+    assert content(server.store)["entry", "db"] == state["entry", "db"]

@@ -1,51 +1,105 @@
-"""The top-level ``JWT`` of ``service-intentions`` entries in ``lictor apply``, ``export`` and ``import``.
+"""The top-level ``JWT`` and the ``Meta`` of ``service-intentions`` entries in ``lictor apply`` and ``export``.
 
-These commands treat each intention as one object (a `Row`), and the entry's JWT as another. In a file, the JWT is
-written in a ``service-intentions`` entry, with or without ``Sources``.
+These commands treat each intention as one object (a `Row`), and the entry's own fields as another. In a file, those
+are written in a ``service-intentions`` entry, with or without ``Sources``.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, partial
 from typing import Any
 
 from cli.api.client import Api
-from node.api.desired_state.plan import Change, plan
+from cli.errors import UsageError
+from node.api.desired_state.plan import Change, plan, removes_jwt
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, entry_jwt_row
-from node.migration.importing.shared_jwt import allows, by_destination, can_store_jwt, destination_of, shared_jwt_of
+from node.migration.importing.shared_jwt import (
+    allows,
+    by_destination,
+    can_store,
+    can_store_jwt,
+    destination_of,
+    shared_jwt_of,
+)
 from raftstate.entries import INTENTIONS
+from raftstate.model.rows.intention import WILDCARD
 
 Jwts = Mapping[str, Any]
 """Requirements by service; None where the entry has none."""
 
 
-def entry_jwts(api: Api) -> Iterator[Row]:
-    """Yield a row for each entry of the cluster that has a top-level JWT."""
-    return (entry_jwt_row(row["Name"], row["JWT"]) for row in api.config.entries(INTENTIONS).rows() if row.get("JWT"))
+def entry_jwts(api: Api) -> list[Row]:
+    """Return a row for each entry of the cluster that has a top-level JWT, or a ``Meta`` that it can store."""
+    return _entry_rows(api, cache(partial(_owns_fields, api)))
+
+
+def _entry_rows(api: Api, owns_fields: Callable[[], bool]) -> list[Row]:
+    rows = []
+    for entry in api.config.entries(INTENTIONS).rows():
+        meta = entry["Meta"] if entry.get("Meta") and owns_fields() else None
+        rows.append(entry_jwt_row(entry["Name"], entry.get("JWT"), meta))
+    return [row for row in rows if row.fields]
+
+
+def _owns_fields(api: Api) -> bool:
+    """Whether an entry's fields are independent of its sources: the cluster has at least feature level 10."""
+    return can_store(api, entry_jwt_row(WILDCARD, None, {"probe": "probe"}))
 
 
 def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
-    """Like `plan`, but including the changes of top-level JWTs."""
-    before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in desired.kinds else {}
-    services = sorted({*before, *(name for name, jwt in desired.entry_jwts.items() if jwt)})
+    """Like `plan`, but including the changes of the entries' own fields."""
+    owns_fields = cache(partial(_owns_fields, api))
+    before = {row.name: row for row in _entry_rows(api, owns_fields)} if INTENTION in desired.kinds else {}
+    metas = _resulting_metas(desired, before.values(), prune=prune and not desired.empty_files)
+    if any(metas.values()) and not owns_fields():
+        metas = {}
+    services = sorted({*before, *_names_with(desired.entry_jwts), *_names_with(metas)})
     if not services or not can_store_jwt(api, services[0]):
         return plan(_with_inherited_jwts(desired, [], {}, desired.entry_jwts), stored, prune=prune)
-    after = _resulting_jwts(desired, before, prune=prune and not desired.empty_files)
-    changes = plan(_with_inherited_jwts(desired, [] if prune else stored, before, after), stored, prune=prune)
+    old_jwts = {name: row.fields["JWT"] for name, row in before.items() if "JWT" in row.fields}
+    jwts = _resulting_jwts(desired, old_jwts, prune=prune and not desired.empty_files)
+    changes = plan(_with_inherited_jwts(desired, [] if prune else stored, old_jwts, jwts), stored, prune=prune)
     deleted_names = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
+    former_sources = by_destination(stored)
     remaining_sources = by_destination(row for row in (*stored, *desired.rows) if row.name not in deleted_names)
-    jwt_changes = []
+    entry_changes = []
     for name in services:
-        if name in remaining_sources and before.get(name) != after[name]:
-            old_row = entry_jwt_row(name, before[name]) if name in before else None
-            jwt_changes.append(Change(old_row, entry_jwt_row(name, after[name])))
+        old = before.get(name)
+        new = entry_jwt_row(name, jwts.get(name), metas.get(name))
+        if name in remaining_sources:
+            is_needed = new.fields != (old.fields if old else {})
+        elif "JWT" in new.fields:  # a batch that deletes an entry's last source removes a JWT that it does not set
+            is_needed = (name in former_sources or new != old) and owns_fields()
+        elif desired.entry_metas.get(name):
+            raise UsageError(f"{INTENTIONS} {name} has a Meta, but no source and no JWT: add one, or remove it")
+        else:
+            is_needed = old is not None and name not in former_sources
+            new = entry_jwt_row(name, None)
+        if is_needed:
+            entry_changes.append(Change(old, new))
     # JWT removals go first, or new intentions would inherit the JWT. Setting a JWT goes last: its sources must exist.
     return [
-        *(item for item in jwt_changes if not item.row.fields),
+        *(item for item in entry_changes if removes_jwt(item)),
         *changes,
-        *(item for item in jwt_changes if item.row.fields),
+        *(item for item in entry_changes if not removes_jwt(item)),
     ]
+
+
+def _names_with(values: Mapping[str, Any]) -> list[str]:
+    return [name for name, value in values.items() if value]
+
+
+def _resulting_metas(desired: DesiredState, before: Iterable[Row], *, prune: bool) -> dict[str, Any]:
+    """Return the resulting ``Meta`` of the entries. Pruning keeps one that a source in the files has too."""
+    sources = by_destination(desired.rows)
+    retained_metas = {}
+    for entry in before:
+        meta = entry.fields.get("Meta")
+        if not prune or any(source.fields.get("Meta") == meta for source in sources.get(entry.name, ())):
+            retained_metas[entry.name] = meta
+    return retained_metas | desired.entry_metas
 
 
 def _resulting_jwts(desired: DesiredState, before: Jwts, *, prune: bool) -> Jwts:

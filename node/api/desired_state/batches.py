@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, auto
 from typing import Any
 
-from node.api.desired_state.plan import Change, batch_body
+from node.api.desired_state.plan import Change, batch_body, removes_jwt
 from node.api.desired_state.rows import INTENTION, KEY, POLICY, ROLE
 from raftstate.entries import INTENTIONS
 from raftstate.entries.gateway_routes import ROUTE_KINDS
@@ -35,6 +35,8 @@ class _Stage(IntEnum):
     OTHER_WRITES = auto()
     ALLOW_DELETIONS = auto()
     DENY_DELETIONS = auto()
+    INTENTIONS_ENTRIES = auto()
+    """Their ``JWT`` and ``Meta``. A later transaction that deleted an entry's last source would remove them again."""
     OTHER_DELETIONS = auto()
 
 
@@ -115,8 +117,8 @@ def _stage(change: Change) -> _Stage:
         if is_deletion:
             return _Stage.DENY_DELETIONS if denies else _Stage.ALLOW_DELETIONS
         return _Stage.DENY_WRITES if denies else _Stage.ALLOW_WRITES
-    if row.kind == INTENTIONS:  # its top-level JWT
-        return _Stage.OTHER_WRITES if row.fields else _Stage.ENTRIES
+    if row.kind == INTENTIONS:
+        return _Stage.ENTRIES if removes_jwt(change) else _Stage.INTENTIONS_ENTRIES
     if is_deletion and row.kind not in ROUTE_KINDS:  # a route must not outlive its listener's access checks
         return _Stage.OTHER_DELETIONS
     return {POLICY: _Stage.ACLS, ROLE: _Stage.ACLS, KEY: _Stage.OTHER_WRITES}.get(row.kind, _Stage.ENTRIES)

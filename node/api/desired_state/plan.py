@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from node.api.desired_state.rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
+from raftstate.entries import INTENTIONS
 from raftstate.model.values.equality import is_identical
 from raftstate.model.values.private_keys import redacted
 from raftstate.user_errors import UsageError
@@ -63,6 +64,8 @@ def merge_states(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
         merged.kinds |= desired.kinds
         merged.fully_listed |= desired.fully_listed
         merged.entry_jwts |= {name: jwt or merged.entry_jwts.get(name) for name, jwt in desired.entry_jwts.items()}
+        for name, meta in desired.entry_metas.items():
+            merged.entry_metas[name] = meta or merged.entry_metas.get(name, {})
         merged.empty_files += desired.empty_files
     return merged
 
@@ -90,6 +93,11 @@ def plan(desired: DesiredState, stored: Iterable[Row], *, prune: bool = False) -
     return sorted(changes, key=_order)
 
 
+def removes_jwt(change: Change) -> bool:
+    """Whether a change of a ``service-intentions`` entry's own fields removes its JWT."""
+    return change.before is not None and "JWT" in change.before.fields and "JWT" not in change.row.fields
+
+
 def folder_of(key: str) -> str:
     """Return the part of a key up to its last slash."""
     return key[: key.rfind("/") + 1]
@@ -115,6 +123,8 @@ def _operation(change: Change) -> dict[str, Any]:
     row = after if before is None else dataclasses.replace(after, id=before.id)
     if row.kind == INTENTION and before is not None and "Ports" in before.fields:  # omitted ones would be kept
         row = dataclasses.replace(row, fields={"Ports": [], **row.fields})
+    if row.kind == INTENTIONS and before is not None and "Meta" in before.fields:  # likewise
+        row = dataclasses.replace(row, fields={"Meta": {}, **row.fields})
     return {"Verb": "set", "Index": index, **batch_operation(row)}
 
 

@@ -315,6 +315,8 @@ class UndoPage(msgspec.Struct):
     """The index after which the reverted writes were made."""
     skipped: list[Obstacle] = []
     """What is left alone without preventing the rest of the plan, such as a key that a session held."""
+    entry_metas: dict[str, dict[str, str]] = {}
+    """The ``Meta`` that these ``service-intentions`` entries must keep, unless a reversal changes it."""
 
 
 class PlanUndo(OperatorRpc[UndoPage], frozen=True):

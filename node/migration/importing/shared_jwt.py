@@ -23,8 +23,13 @@ def shared_jwt_changes(api: ApiClient, changes: Iterable[Change]) -> list[Change
 
 def can_store_jwt(api: ApiClient, service: str) -> bool:
     """Whether the agent and all servers are new enough to store a top-level JWT separately from the sources."""
+    return can_store(api, entry_jwt_row(service, None))
+
+
+def can_store(api: ApiClient, entry: Row) -> bool:
+    """Whether the agent and all servers are new enough to store these fields of a ``service-intentions`` entry."""
     try:
-        api.config.check_batch([batch_operation(entry_jwt_row(service, None))])
+        api.config.check_batch([batch_operation(entry)])
     except Rejected as error:
         return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
     return True

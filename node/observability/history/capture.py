@@ -15,13 +15,17 @@ from node.observability.audit_log.objects import intention_id
 from node.observability.audit_log.redaction import HIDDEN, public_text
 from node.observability.audit_log.token_secrets import has_secret_accessor
 from node.observability.history import cluster_events, timeline
+from node.observability.history.rows import entry_row
 from raftstate.entries import KINDS
 from raftstate.entries.key_material import SECRET_FIELDS, exposes_key, field_of
 from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
 from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.model.values import operations
 from raftstate.state import commands as c
+from raftstate.state.entry_fields import former_entries, meta_of
+from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwts
 from raftstate.state.envelope import Envelope
+from raftstate.state.levels import level_of
 from raftstate.state.ordered_rows import Block
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
@@ -74,6 +78,8 @@ def _describe(store: Store, old_rows: dict[tuple[Any, Any], Any]) -> list[RowCha
         new = table.rows.get(key)
         if old is not new and (change := _DESCRIBERS[table.name](store, old, new)) is not None:
             changes.append(change)
+    if any(table is store.intentions or isinstance(table, EntryJwts) for table, _ in old_rows):
+        changes += _entry_fields(store)
     timeline.keep_registrations(store, old_rows, changes)
     return changes
 
@@ -194,10 +200,15 @@ def _intention(store: Store, old: Any, new: Any) -> RowChange:
     return row_change(h.INTENTION, intention_id(row).partition("/")[2], old, new, (destination, *sources))
 
 
-def _entry_jwt(store: Store, old: Any, new: Any) -> RowChange | None:
-    service = (new or old).service
-    before, after = (row if row and row.jwt else None for row in (old, new))
-    return None if before == after else row_change(h.ENTRY_JWT, service, before, after, (service,))
+def _entry_fields(store: Store) -> Iterator[RowChange]:
+    """Yield the changes of ``service-intentions`` entries' own fields, whether or not their rows show them."""
+    has_meta = level_of(store) >= OWNED_LEVEL
+    for service, former in former_entries(store).items():
+        row = store.of(EntryJwts).rows.get(service)
+        before = entry_row(service, former.row.jwt if former.row else None, former.meta if has_meta else {})
+        after = entry_row(service, row.jwt if row else None, meta_of(store, service) if has_meta else {})
+        if before != after:
+            yield row_change(h.ENTRY_JWT, service, before, after, (service,))
 
 
 def _entry(store: Store, old: Any, new: Any) -> RowChange:
@@ -249,7 +260,7 @@ def _is_resealed(old: Any, new: Any) -> bool:
 _Describer = Callable[[Store, Any, Any], RowChange | None]
 _DESCRIBERS: dict[str, _Describer] = {
     "intentions": _intention,
-    "entry-jwts": _entry_jwt,
+    "entry-jwts": lambda store, old, new: None,  # see `_entry_fields`
     "config-entries": _entry,
     "acl-policies": lambda store, old, new: row_change(h.POLICY, (new or old).name, old, new),
     "acl-roles": lambda store, old, new: row_change(h.ROLE, (new or old).name, old, new),

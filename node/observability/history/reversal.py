@@ -11,18 +11,22 @@ from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import Obstacle, Registration, Reversal, RowChange, UndoPage
 from node.observability.history import older
 from node.observability.history.capture import has_private_key
-from node.observability.history.rows import ABSENT, fingerprint, row_of
+from node.observability.history.rows import ABSENT, entry_row, fingerprint, row_of
 from node.observability.history.selection import Viewer
 from node.observability.history.survey import Trace
 from node.observability.history.timeline import is_managed, replaced_parts
 from raftstate.entries.key_material import sanitized, without_secrets
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state.acl import policy_of
 from raftstate.state.canaries import Canaries
-from raftstate.state.entry_jwt import EntryJwt, stored_jwt
+from raftstate.state.entry_fields import meta_of
+from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwts, sources_of, stored_jwt
 from raftstate.state.global_objects import LOCAL_KINDS
 from raftstate.state.intention_tables import intention_key
+from raftstate.state.levels import KEY as LEVEL_KEY
+from raftstate.state.levels import level_of
 from raftstate.state.prepared_queries import PreparedQueries
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.setting_tables import ConfigEntry
@@ -44,6 +48,8 @@ class Comparison:
         self._viewer = viewer
         self._point = point
         self._is_for_older = is_for_older
+        self._before_owned_level: set[str] = set()
+        """The intentions whose reverted writes have no record of their entry's ``Meta``, which follows them."""
         self.page = UndoPage()
 
     def add(self, change: RowChange, trace: Trace) -> Reversal | None:
@@ -57,6 +63,8 @@ class Comparison:
             return None
         if outcome is not None:
             self.page.reversals.append(outcome)
+            if outcome.kind == h.INTENTION and _is_before_owned_level(self._store(), trace):
+                self._before_owned_level.add(outcome.name)
         return outcome
 
     def _compare(self, change: RowChange, trace: Trace) -> Reversal | str | None:
@@ -72,7 +80,10 @@ class Comparison:
         target = row_of(change.kind, change.before)
         if self._point and getattr(target, "modify_index", 0) > self._point:
             return "the history lacks a write that has changed it since"
-        current = _current(store, change, target or row_of(change.kind, change.after))
+        if change.kind == h.ENTRY_JWT:
+            current = _current_entry(store, change.name, trace, target)
+        else:
+            current = _current(store, change, target or row_of(change.kind, change.after))
         if isinstance(target, Registration):
             self._add_replaced_parts(store, target)
         if fingerprint(current) == fingerprint(target):
@@ -81,6 +92,17 @@ class Comparison:
             return h.CAUSES[h.IMPORTED]
         reason = _owner(store, change, trace, current) or _conflict(trace, current)
         return reason or Reversal(change.kind, change.name, _without_private_key(current), target)
+
+    def _keep_entry_fields(self, store: Store, item: Reversal) -> None:
+        """Keep the reversal of an intention from changing its entry's own fields."""
+        source = item.target or item.current
+        service = source.destination_name
+        if jwt := _kept_jwt(store, item):
+            self.page.entry_jwts.setdefault(service, jwt)
+        if source.destination_service or item.name in self._before_owned_level or service in self.page.entry_metas:
+            return
+        if source.meta or any(other.meta for other in sources_of(store, service)):
+            self.page.entry_metas[service] = meta_of(store, service)
 
     def _add_replaced_parts(self, store: Store, target: Registration) -> None:
         for name in replaced_parts(store, target):
@@ -112,8 +134,8 @@ class Comparison:
                 item.target = replace(item.target, policies=ids)
             elif item.kind == h.ENTRY_JWT:
                 page.entry_jwts[item.name] = item.target and item.target.jwt
-            elif isinstance(item.target, Intention) and (jwt := stored_jwt(store, item.target.destination_name)):
-                page.entry_jwts.setdefault(item.target.destination_name, jwt)
+            elif item.kind == h.INTENTION:
+                self._keep_entry_fields(store, item)
             elif isinstance(item.target, Registration):
                 node = item.target.service.node
                 item.target = _missing_parts(store, item.target, node in nodes or node in store.nodes.rows)
@@ -135,15 +157,33 @@ def _conflict(trace: Trace, current: Any) -> str:
     return "a restored snapshot has changed it since" if index else "it has changed since"
 
 
+def _current_entry(store: Store, service: str, trace: Trace, target: Any) -> Any:
+    """Return an entry's own fields. Its ``Meta`` is left out if the reverted writes did not involve it."""
+    jwt = stored_jwt(store, service)
+    without_meta = entry_row(service, jwt, {})
+    if fingerprint(without_meta) == trace.last and not (target and target.meta):
+        return without_meta
+    return entry_row(service, jwt, meta_of(store, service))
+
+
+def _is_before_owned_level(store: Store, trace: Trace) -> bool:
+    return level_of(store) < OWNED_LEVEL or trace.first[0] < store.kv.rows[LEVEL_KEY].modify_index
+
+
+def _kept_jwt(store: Store, item: Reversal) -> JwtRequirement | None:
+    """Return the entry's JWT that must outlast the reversal of an intention, even if no source remains."""
+    if item.target is not None:
+        return stored_jwt(store, item.target.destination_name)
+    row = store.of(EntryJwts).rows.get(item.current.destination_name)
+    return row.jwt if row is not None and not item.current.destination_service else None
+
+
 def _current(store: Store, change: RowChange, recorded: Any) -> Any:
     match change.kind:
         case h.KEY:
             return store.kv.rows.get(change.name)
         case h.INTENTION:
             return store.intentions.rows.get(intention_key(recorded))
-        case h.ENTRY_JWT:
-            jwt = stored_jwt(store, change.name)
-            return jwt and EntryJwt(change.name, jwt)
         case h.POLICY:
             return store.acl_policies.rows.get(recorded.id)
         case h.ROLE:

@@ -10,6 +10,7 @@ from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import Registration, RowChange
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.kv import KVEntry
 from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.state.entry_jwt import EntryJwt
@@ -36,6 +37,11 @@ Identity = tuple[str, str, str]
 def row_of(kind: str, recorded: Any) -> Any:
     """Return a row from its decoded form; None for None."""
     return recorded and msgspec.convert(recorded, _ROW_TYPES.get(kind, ConfigEntry))
+
+
+def entry_row(service: str, jwt: JwtRequirement | None, meta: dict[str, str]) -> EntryJwt | None:
+    """Return a ``service-intentions`` entry's own fields as they are recorded; None if it has neither."""
+    return EntryJwt(service, jwt, meta or msgspec.UNSET) if jwt or meta else None
 
 
 def identity_of(change: RowChange) -> Identity:

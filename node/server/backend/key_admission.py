@@ -47,6 +47,7 @@ class KeyAdmission:
                     return await self._admit_entry(command)
                 case c.SetEntryJwt():
                     _reject_keys(INTENTIONS, command.service, {"JWT": msgspec.to_builtins(command.jwt)})
+                    _reject_keys(INTENTIONS, command.service, {"Meta": command.meta or {}})
                 case c.UpsertIntention():
                     _reject_keys("intention", command.intention.id, msgspec.to_builtins(command.intention))
         except (BadEntry, BadRequest) as error:

@@ -100,10 +100,12 @@ class IntentionsEntry(Entry, frozen=True):
 
     def needed_level(self) -> RequiredLevel:
         """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
-        return NO_LEVEL if self.jwt is None else RequiredLevel(1, "JWT")
+        if self.jwt is None:
+            return NO_LEVEL
+        return RequiredLevel(1, "JWT") if self.sources else RequiredLevel(10, "JWT without Sources")
 
     def input_problems(self) -> Problems:
-        if not self.sources:
+        if not self.sources and self.jwt is None:
             yield "Sources", "must not be empty: to remove all intentions of the service, delete the entry"
         shared_meta = legacy_meta(self)
         for number, source in enumerate(self.sources or ()):

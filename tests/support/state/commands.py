@@ -23,6 +23,7 @@ from raftstate.model.rows.catalog import (
 from raftstate.model.rows.certificates import CARoot, ExternalCaState
 from raftstate.model.rows.cluster_settings import ClusterSetting
 from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.model.rows.kv import ServiceCheck, Session
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.peering import ACTIVE, PeerDescription, Peering
@@ -199,7 +200,12 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
         st.builds(c.DeleteIntention, st.sampled_from(["", *(f"i{number}" for number in range(20))])),
         st.builds(c.DeleteIntention, st.just(""), st.sampled_from(REFERENCES), st.sampled_from(REFERENCES)),
     ),
-    c.SetEntryJwt: st.builds(c.SetEntryJwt, st.sampled_from(SERVICES)),
+    c.SetEntryJwt: st.builds(
+        c.SetEntryJwt,
+        st.sampled_from(SERVICES),
+        st.sampled_from((None, JwtRequirement((ProviderRef("login"),)))),
+        st.sampled_from((None, {}, {"owner": "ci"})),
+    ),
     c.SetCAConfig: st.builds(c.SetCAConfig, trust_domain=st.sampled_from(("td1", "td2", "")), cas_index=_cas),
     c.SetClusterSetting: st.builds(
         c.SetClusterSetting,

@@ -53,6 +53,8 @@ class EntryJwtBody(Wire, frozen=True):
 
     name: str = ""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+    meta: dict[str, str] | None = None
+    """The entry's ``Meta``. If it is omitted, the entry keeps it."""
 
 
 class ChangeBody(Wire, frozen=True):
@@ -216,7 +218,7 @@ def _entry_jwt(body: EntryJwtBody, *, deleted: bool) -> c.SetEntryJwt:
         raise BadRequest("EntryJWT has no Name")
     for at, text in input_problems_of(body.jwt, "EntryJWT.JWT"):
         raise BadRequest(f"{at}: {text}")
-    return c.SetEntryJwt(body.name, None if deleted else body.jwt)
+    return c.SetEntryJwt(body.name, None if deleted else body.jwt, body.meta)
 
 
 def _key(ctx: Context, body: KeyBody, *, deleted: bool) -> Any:

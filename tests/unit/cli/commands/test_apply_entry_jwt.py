@@ -126,3 +126,69 @@ async def test_deleting_a_provider_in_use_is_rejected_before_anything_is_written
     )
     assert await cluster.run("apply", "-f", str(cluster.file), "-prune", "-dry-run") == 0
     assert len(await cluster.node.get("/v1/config/jwt-provider")) == 2
+
+
+async def exported(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    capsys.readouterr()
+    assert await cluster.run("export", "-format", "json") == 0
+    return json.loads(capsys.readouterr().out)
+
+
+async def own_fields(cluster: Cluster) -> list[tuple[Any, ...]]:
+    """Return each entry's sources, its ``Meta``, and whether it has a JWT."""
+    entries = await cluster.node.get("/v1/config/service-intentions")
+    return [([one["Name"] for one in row["Sources"]], row.get("Meta") or {}, "JWT" in row) for row in entries]
+
+
+@pytest.mark.parametrize(
+    ("fields", "step"),
+    [
+        ({"JWT": PEOPLE}, "delete app"),
+        ({"JWT": PEOPLE, "Meta": {"owner": "ci"}}, "delete app"),
+        ({"Meta": {"owner": "ci"}}, "create -meta ticket=7 a"),
+        ({}, "create -meta ticket=7 a"),
+    ],
+)
+async def test_an_export_brings_back_an_entrys_own_fields(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], fields: dict[str, Any], step: str
+) -> None:
+    await cluster.apply({**ENTRY, "Sources": SOURCES[:1], **fields})
+    assert await cluster.run("intentions", *step.split(), "shop") == 0
+    before = await own_fields(cluster)
+    assert [row[1:] for row in before] == [(fields.get("Meta", {}), "JWT" in fields)]
+    document = await exported(cluster, capsys)
+    await cluster.apply(document, "-prune")
+    assert await own_fields(cluster) == before
+    assert await cluster.run("config", "delete", "-kind", "service-intentions", "-name", "shop") == 0
+    await cluster.apply(document)
+    assert await own_fields(cluster) == before
+    assert await exported(cluster, capsys) == document
+
+
+async def test_a_file_can_change_and_remove_the_meta(cluster: Cluster) -> None:
+    await cluster.node.put("/v1/config", {**ENTRY, "Sources": SOURCES[:1], "Meta": {"owner": "ci"}})
+    await cluster.apply({"Intentions": [WEB]})
+    assert await own_fields(cluster) == [(["web", "app"], {"owner": "ci"}, False)]
+    for meta in ({"owner": "ops"}, {}):
+        await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "Meta": meta})
+        assert await own_fields(cluster) == [(["app"], meta, False)]
+
+
+@pytest.mark.parametrize("rows_max", [1000, 1], ids=["one batch", "split plan"])
+async def test_an_entry_without_sources_stays_only_while_the_files_have_it(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, rows_max: int
+) -> None:
+    monkeypatch.setattr("node.api.desired_state.batches.BATCH_ROWS_MAX", rows_max)
+    await cluster.apply({**ENTRY, "Sources": SOURCES, "JWT": PEOPLE})
+    await cluster.apply({**ENTRY, "Sources": [], "JWT": PEOPLE})
+    assert await own_fields(cluster) == [([], {}, True)]
+    await cluster.apply({"Intentions": []}, "-prune")
+    assert await own_fields(cluster) == []
+
+
+async def test_a_meta_that_no_entry_would_keep_is_rejected(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster.file.write_text(json.dumps({**ENTRY, "Meta": {"owner": "ci"}}))
+    assert await cluster.run("apply", "-f", str(cluster.file)) != 0
+    assert "no source and no JWT" in capsys.readouterr().err

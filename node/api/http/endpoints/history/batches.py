@@ -66,9 +66,20 @@ def _batches(page: h.UndoPage) -> list[c.Batch]:
     reversal_of = {id(change): item for change, item in zip(changes, reversals, strict=True)}
     # An intention inherits its entry's JWT when it is written, so the entry has none in between.
     first = [c.BatchChange(c.SetEntryJwt(service, None), None) for service in page.entry_jwts]
-    last = [c.BatchChange(c.SetEntryJwt(service, jwt), None) for service, jwt in page.entry_jwts.items()]
+    last = _entry_writes(page)
     parts = [_writes(reversal_of[id(change)] for change in part) for part in split_batches(changes) or [[]]]
     return [c.Batch((*first, *part, *last)) for part in parts if part or last]
+
+
+def _entry_writes(page: h.UndoPage) -> list[c.BatchChange]:
+    """Return the writes that give the affected ``service-intentions`` entries their own fields."""
+    metas = dict(page.entry_metas)
+    for item in page.reversals:
+        if item.kind == h.ENTRY_JWT and any(side and "Meta" in side for side in (item.current, item.target)):
+            metas[item.name] = (item.target or {}).get("Meta", {})
+    services = {**page.entry_jwts, **metas}
+    writes = (c.SetEntryJwt(service, page.entry_jwts.get(service), metas.get(service)) for service in services)
+    return [c.BatchChange(write, None) for write in writes]
 
 
 def _writes(reversals: Iterable[h.Reversal]) -> list[c.BatchChange]:

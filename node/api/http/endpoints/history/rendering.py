@@ -54,7 +54,7 @@ def desired_row(
         case h.INTENTION:
             return rows.intention_from_api(msgspec.to_builtins(as_shown(row_of(kind, recorded))))
         case h.ENTRY_JWT:
-            return rows.entry_jwt_row(recorded["Service"], recorded["JWT"])
+            return rows.entry_jwt_row(recorded["Service"], recorded["JWT"], recorded.get("Meta"))
         case h.POLICY:
             return rows.policy_from_api(recorded)
         case h.ROLE:
