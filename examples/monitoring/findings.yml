@@ -118,7 +118,7 @@ groups:
         expr: 'lictor_finding{code="primary-link-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the link from <own> to datacenter <name> has been down for <duration>: <error>. Requests for <name> fail. Because it is the primary, replication and writes of ACLs, entries and intentions fail too", action: "lictor status shows the details; check that the servers of <name> are running, and the network between those of <own> and <addresses>. If <name> was rebuilt or will not come back, make <own> the primary: lictor operator federation promote -datacenter <own>"}
+        annotations: {summary: "the link from <own> to datacenter <name> has been down for <duration>: <error>. Requests for <name> fail. Because it is the primary, replication and writes of ACLs, entries and intentions fail too", action: "lictor status shows the details; check that the servers of <name> are running, and the network between those of <own> and <addresses>. If <name> was rebuilt or will not come back, make <own> the primary: lictor operator federation promote -datacenter <own> -force"}
       - alert: LictorFindingLinkOneWay
         expr: 'lictor_finding{code="link-one-way", severity="problem"}'
         for: 1m

@@ -159,7 +159,7 @@ def test_without_the_primary_a_secondary_restarts_and_signs(datacenters: list[Da
 def test_after_a_promotion_the_old_primary_returns_and_follows(datacenters: list[Datacenter]) -> None:
     dc1, dc2, dc3 = datacenters
     dc1.host.kill_all()
-    assert "dc2 is now the primary" in dc2.lictor("operator", "federation", "promote").stdout
+    assert "dc2 is now the primary" in dc2.lictor("operator", "federation", "promote", "-force").stdout
     created_meanwhile = dc2.json("PUT", "acl/token", {})
     wait_until(lambda: dc3.accepts(created_meanwhile))
     dc1.start()  # its file still names it as the primary

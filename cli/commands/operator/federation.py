@@ -18,14 +18,15 @@ if TYPE_CHECKING:
 
 _FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
 PROMOTE_DETAILS = """
-Run this against an agent of the secondary that is to become the primary. If the current primary is reachable, it
-hands over, and no write is lost. Otherwise this datacenter's copy becomes the source. When the previous primary
-returns, it becomes a secondary, and `lictor operator federation discarded` lists its overwritten changes.
+Run this against an agent of the secondary that is to become the primary. The current primary hands over, and no
+write is lost. If it cannot, the command fails. With -force, this datacenter's copy then becomes the source. When the
+previous primary returns, it becomes a secondary, and `lictor operator federation discarded` lists its overwritten
+changes.
 """
 REPLICATE_DETAILS = """
 A new secondary does not replicate while it has policies, roles, global tokens, configuration entries or intentions
 that the primary lacks. With -replace they are overwritten, and `lictor operator federation discarded` lists them.
-If the primary was rebuilt, this datacenter's copy may be newer: `lictor operator federation promote` keeps it.
+If the primary was rebuilt, this datacenter's copy may be newer: `lictor operator federation promote -force` keeps it.
 """
 
 commands = Commands()
@@ -85,10 +86,18 @@ def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
     return "\n".join(lines)
 
 
-@commands.add("operator federation promote", *_FLAGS, example="-http-addr 10.2.0.11:8500", details=PROMOTE_DETAILS)
+@commands.add(
+    "operator federation promote",
+    Flag(
+        "force", "promote it even if the primary cannot hand over, and discard the changes that it lacks", switch=True
+    ),
+    *_FLAGS,
+    example="-http-addr 10.2.0.11:8500",
+    details=PROMOTE_DETAILS,
+)
 def promote(args: Args) -> None:
     """Make this datacenter the primary, from which the others replicate."""
-    result = _promotion(Api.of(args))
+    result = _promotion(Api.of(args), force=args.boolean("force"))
     if print_if_json(args, result):
         return
     name = result["PrimaryDatacenter"]
@@ -110,11 +119,11 @@ def promote(args: Args) -> None:
         echo(f"They cannot replicate from {name} until their links to it are up. For the cause, run: lictor status")
 
 
-def _promotion(api: Api) -> Promotion:
+def _promotion(api: Api, *, force: bool) -> Promotion:
     """Start a promotion, and return its result once it has finished."""
     while True:
         try:
-            return api.federation.promote()
+            return api.federation.promote(force=force)
         except Rejected as error:
             if error.reason != PROMOTION_PENDING:
                 raise

@@ -12,4 +12,5 @@ NOTES: tuple[str, ...] = (
     "A binding rule's negated test no longer matches a claim that is not mapped, or a list that is omitted.",
     "With builtin/ext-authz in proxy-defaults, setting a service or a port to tcp also needs mesh:write.",
     "Once the upgrade is finalized, a service-intentions entry with a JWT stays when its last source is deleted.",
+    "operator federation promote needs -force if the primary cannot hand over its changes.",
 )

@@ -91,6 +91,8 @@ class Promote(OperatorRpc[Promotion], frozen=True):
     spec = Spec(
         "replication.promote", Callers.DATACENTERS, OPERATOR_WRITE, Retry.ONCE, on_leader=True, timeout_s=SLOW_S
     )
+    force: bool = False
+    """Whether to do so even if the current primary cannot hand over its last changes."""
 
 
 async def replication_status(backend: Reads) -> ReplicationStatus | None:

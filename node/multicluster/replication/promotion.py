@@ -1,6 +1,7 @@
 """Promotes a secondary to primary. Leaders periodically announce the current primary to all linked datacenters.
 
-In a handover, a primary that is merely slow is waited for, so no write is lost.
+In a handover, a primary that is merely slow is waited for, so no write is lost. Only a forced promotion
+does without a handover, because an outdated copy brings back deleted tokens and intentions.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from node.backend.protocol.replication_rpcs import Promotion, ReplicationStatus
+from node.backend.protocol.replication_rpcs import FAILING, Promotion, ReplicationStatus
 from node.backend.protocol.wire import decode, encode
 from node.errors import NodeError, NoLeader, NoPath, Refused, Stopped, TimedOut, Unreachable
 from node.multicluster.replication import roles
@@ -58,6 +59,7 @@ class Promotions:
         self._tasks = tasks
         self._promotion: asyncio.Task[Promotion | NodeError] | None = None
         self._awaited_until = 0.0
+        self._is_forced = False
 
     async def on_announcement(self, caller: str, body: bytes) -> bytes:
         """Follow the announced primary if it is newer, and respond with the current one."""
@@ -76,12 +78,14 @@ class Promotions:
                 log.warning("replication: cannot follow the new primary datacenter yet: %s", error)
             await asyncio.sleep(ANNOUNCE_INTERVAL_S)
 
-    async def promote(self) -> Promotion:
+    async def promote(self, *, force: bool = False) -> Promotion:
         """Start a promotion, or join the one in progress. It outlives the request, so it is never left half done."""
         loop = asyncio.get_running_loop()
-        is_awaited = loop.time() < self._awaited_until
+        is_awaited = loop.time() < self._awaited_until and (self._is_forced or not force)
         if self._promotion is None or (self._promotion.done() and not is_awaited):
+            self._is_forced = False
             self._promotion = self._tasks.spawn(self._outcome())
+        self._is_forced |= force
         promotion = self._promotion
         await asyncio.wait({promotion}, timeout=REQUEST_WAIT_S)
         if not promotion.done():
@@ -154,6 +158,14 @@ class Promotions:
             return True  # the replicator has completed the handover of an earlier promotion
         if local.state.primary != before.primary:
             raise _superseded_error(local.state)
+        if previous not in known:
+            self._require_force(previous, "it does not respond")
+        elif is_blocked:
+            self._require_force(previous, "replication is blocked")
+        elif not self._is_forced and not await self._is_replicating():  # before the primary steps down in vain
+            self._require_force(previous, "replication keeps failing")
+        if not local.state.is_secondary:
+            return True
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
         origin = before.primary.origin
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
@@ -162,6 +174,12 @@ class Promotions:
         is_handing_over = not is_blocked and response is not None and response.rank == successor.rank
         if is_handing_over and await _handover_completes(local, before.primary, self._status):
             return True
+        if local.state.primary != before.primary and local.state.is_secondary:
+            raise _superseded_error(local.state)
+        cause = "it has not stepped down"
+        if is_handing_over:
+            cause = "replication has failed after it stepped down. The promotion completes when replication recovers"
+        self._require_force(previous, cause)
 
         def take_over(state: ReplicationState) -> ReplicationState | None:
             if state.primary != before.primary:
@@ -170,6 +188,27 @@ class Promotions:
 
         await local.update(take_over)
         return False
+
+    def _require_force(self, previous: str, cause: str) -> None:
+        """Refuse to go on without a handover, unless it is forced, or an operator has removed the primary."""
+        if self._is_forced or previous not in self._links.datacenters():
+            return
+        raise Refused(
+            f"the primary {previous} cannot hand over its last changes, because {cause}. "
+            "For details, run `lictor operator federation status`. To discard those changes, add -force. Tokens and "
+            "intentions that they have deleted are then valid again",
+            http_status=409,
+        )
+
+    async def _is_replicating(self) -> bool:
+        """Whether replication works, or recovers within `FAILING_S`."""
+        loop = asyncio.get_running_loop()
+        give_up_at = loop.time() + FAILING_S
+        while self._status()["State"] == FAILING:
+            if loop.time() >= give_up_at:
+                return False
+            await asyncio.sleep(POLL_S)
+        return True
 
     async def _announce(self, wait_for: str = "") -> dict[str, Primary | None]:
         """Exchange announcements with all datacenters; return their responses, None where there was none.
@@ -261,7 +300,7 @@ async def _ask_primary(name: str, send: Callable[[float], Awaitable[Primary]]) -
         await asyncio.sleep(POLL_S)
     raise Refused(
         f"the primary datacenter {name} is reachable, but has not responded for {RESPONSE_TIMEOUT_S:g} s. Try again. "
-        "To promote this datacenter without the latest changes, stop the primary's servers first",
+        "To promote this datacenter without the latest changes, stop the primary's servers, and add -force",
         http_status=409,
     )
 

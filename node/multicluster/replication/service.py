@@ -235,7 +235,7 @@ class Replication:
 
     async def promote(self, request: rpcs.Promote) -> rpcs.Promotion:
         """Handle ``replication.promote``."""
-        return await self._promotions.promote()
+        return await self._promotions.promote(force=request.force)
 
     async def start(self, request: rpcs.StartReplication) -> rpcs.ReplicationStatus:
         """Handle ``replication.start``."""

@@ -128,7 +128,7 @@ async def test_a_secondary_of_a_removed_primary_returns_to_the_remaining_one(tmp
         await reaches(dc3, "replicating")
         await fed.partition("dc1")
         await lictor(dc1, "force-leave -wan dc3")
-        await lictor(dc3, "operator federation promote")
+        await lictor(dc3, "operator federation promote -force")
         await dc3.put("/v1/config", defaults("from-dc3"))
         await responds(dc2, f"{ENTRIES}/from-dc3", 200)
         dc1.servers["server-1"].faults.block(())

@@ -62,7 +62,7 @@ async def test_a_restore_in_a_replaced_primary_is_listed_as_discarded(tmp_path: 
         backup = (await dc1.request("GET", "/v1/snapshot")).body
         await dc2.request("DELETE", f"{ENTRIES}/old")
         await dc1.stop()
-        await lictor(dc2, "operator federation promote")
+        await lictor(dc2, "operator federation promote -force")
         (await dc2.leader()).faults.block(["*.dc1"])
         await dc1.start()
         await dc1.put("/v1/snapshot", backup)
@@ -144,7 +144,7 @@ async def test_a_primary_rebuilt_from_before_its_promotion_does_not_overwrite_a_
             assert "federation promote -datacenter dc3" in await lictor(
                 dc3, "operator federation replicate", fails=True
             )
-        await lictor(dc3, "operator federation promote")
+        await lictor(dc3, "operator federation promote -force")
         await reaches(rebuilt, "replicating", "dc3")
         assert (await names(rebuilt), await names(dc3)) == ([], [])
 

@@ -109,7 +109,7 @@ async def test_the_last_success_is_when_the_primary_was_read(tmp_path, monkeypat
         assert (await reaches(dc2, "failing"))["LastSuccess"] == last_success
 
 
-async def test_a_promotion_finishes_if_the_last_changes_cannot_be_read(tmp_path, monkeypatch):
+async def test_a_promotion_needs_force_if_the_last_changes_cannot_be_read(tmp_path, monkeypatch):
     async def reject(source, caller, body):
         raise Refused("planted")
 
@@ -117,7 +117,10 @@ async def test_a_promotion_finishes_if_the_last_changes_cannot_be_read(tmp_path,
         await reaches(fed["dc2"], "replicating")
         monkeypatch.setattr(Source, "changes", reject)
         await reaches(fed["dc2"], "failing")
-        output = await lictor(fed["dc2"], "operator federation promote")
+        refusal = await lictor(fed["dc2"], "operator federation promote", fails=True)
+        assert "dc1 cannot hand over its last changes, because replication keeps failing" in refusal
+        await fed["dc1"].put("/v1/config", defaults("still-the-primary"))
+        output = await lictor(fed["dc2"], "operator federation promote -force")
         assert "Still running: the promotion is waiting for dc1" in output
         assert "dc2 is now the primary datacenter (epoch 1).\ndc1 did not hand over" in output
 
@@ -143,7 +146,8 @@ async def test_a_primary_without_a_quorum_is_replaced(tmp_path):
         await reaches(dc2, "replicating")
         await dc1.stop("server-2")
         await eventually(lambda: not dc1.servers["server-1"].duties.leading)
-        assert "dc1 did not hand over" in await lictor(dc2, "operator federation promote")
+        assert "add -force" in await lictor(dc2, "operator federation promote", fails=True)
+        assert "dc1 did not hand over" in await lictor(dc2, "operator federation promote -force")
 
 
 async def test_a_secondary_without_acls_cannot_replace_a_primary_with_them(tmp_path):

@@ -342,7 +342,8 @@ async def test_a_primary_that_lost_its_data_does_not_empty_the_secondary(tmp_pat
         await rebuilt.start()
         await rebuilt.backend().operator(JoinWan.spec.name, {"address": fed["dc2"].config.servers()[0].rpc_endpoint})
         assert (await reaches(fed["dc2"], "blocked"))["Conflicts"] == ["service-defaults web"]
-        output = await lictor(fed["dc2"], "operator federation promote")
+        assert "replication is blocked" in await lictor(fed["dc2"], "operator federation promote", fails=True)
+        output = await lictor(fed["dc2"], "operator federation promote -force")
         assert "1 global object(s) of dc1 differ" in output
         assert "may be missing" not in output
         await responds(rebuilt, "/v1/config/service-defaults/web", 200)
@@ -379,7 +380,8 @@ async def test_promotion(tmp_path: Path) -> None:
 
         await fed.partition("dc1")
         await dc1.put("/v1/config", defaults("meanwhile"))
-        output = await lictor(dc2, "operator federation promote")
+        assert "it does not respond" in await lictor(dc2, "operator federation promote", fails=True)
+        output = await lictor(dc2, "operator federation promote -force")
         assert "dc2 is now the primary datacenter (epoch 1).\ndc1 did not hand over" in output
         await reaches(dc3, "replicating", "dc2")
         await dc3.put("/v1/config", defaults("promoted"))

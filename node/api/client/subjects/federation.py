@@ -20,9 +20,12 @@ class Federation(Subject):
         """The state of the links, and of replication."""
         return self._read(_FEDERATION)
 
-    def promote(self) -> Promotion:
-        """Make this datacenter the primary."""
-        return cast("Promotion", self._call("PUT", f"{_FEDERATION}/promote", takes_s=FEDERATION_CHANGE_S))
+    def promote(self, *, force: bool = False) -> Promotion:
+        """Make this datacenter the primary. With ``force``, also without a handover."""
+        params = switches("true", force=force)
+        return cast(
+            "Promotion", self._call("PUT", f"{_FEDERATION}/promote", params=params, takes_s=FEDERATION_CHANGE_S)
+        )
 
     def replicate(self, *, replace: bool) -> ReplicationStatus:
         """Start replicating. With ``replace``, objects that differ from the primary's are overwritten."""

@@ -67,8 +67,8 @@ async def replicate(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/operator/federation/promote", response=rpcs.Promotion)
 async def promote(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Make this datacenter the primary."""
-    return json_response(await call_operator(ctx.backend, rpcs.Promote()))
+    """Make this datacenter the primary. With ``?force``, also if the current one cannot hand over its changes."""
+    return json_response(await call_operator(ctx.backend, rpcs.Promote(query_bool(request, "force"))))
 
 
 @routes.add("GET", "/v1/operator/federation/discarded", access=ACL_READ, response=list[DiscardedRow])
