@@ -529,6 +529,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "calls from <callers> cannot reach any instance of {{ $labels.service }}: <reason>", action: "lictor status shows the details; lictor why <source> {{ $labels.service }}"}
+      - alert: LictorFindingSubsetNotReached
+        expr: 'lictor_finding{code="subset-not-reached", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "calls from <callers> to a subset of {{ $labels.service }} fail: <reason>", action: "lictor status shows the details; lictor why <source> {{ $labels.service }}"}
       - alert: LictorFindingDialedInstanceDown
         expr: 'lictor_finding{code="dialed-instance-down", severity="problem"}'
         for: 1m

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -17,7 +16,7 @@ from node.agent.checks.manager import REAP_AFTER_MIN_S
 from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import InternalAddressError, all_addresses, external_addresses
-from node.agent.checks.runner import CheckResult, Probe, run_check
+from node.agent.checks.runner import CheckResult, CheckRunner, Probe
 from node.backend.interface import Backend
 from node.backend.protocol.action_rpcs import NAME_CHARS_MAX, ReportCriticalService, report_action
 from node.backend.protocol.declarations import call_operator
@@ -180,7 +179,7 @@ class ExternalChecker:
         except (BadJson, ValueError) as error:
             report(CRITICAL, f"cannot run this check: {error}")
             return
-        work = partial(run_check, definition, probe, report, has_status=bool(assigned.check.status))
+        work = CheckRunner(definition, probe, report, has_status=bool(assigned.check.status)).run
         running.task = self._tasks.start_job(AgentJob.HEALTH_CHECK, work)
 
     def _probe(self, running: _RunningCheck) -> tuple[CheckDefinition, Probe]:

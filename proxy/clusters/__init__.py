@@ -19,6 +19,7 @@ deprioritized  it fails more or is slower than the others, and takes only a shar
 avoided        it has recently rejected a call by policy; it is used only when no other is left
 unresponsive   the path to it is silent (:mod:`proxy.clusters.reconnector`); also used only as a last resort
 
-If too few instances are usable, a balancer *panics*: it ignores health and ejections, because a faulty check or a
-local failure must not take a service down. Instances in maintenance mode are neither counted nor used.
+If too few instances are usable, a balancer *panics*: it ignores health and ejections, because a silent agent or a
+local failure must not take a service down. Instances that the agent marks as out of service, such as those that fail
+a check, are neither counted nor used.
 """

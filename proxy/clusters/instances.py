@@ -50,7 +50,7 @@ class Instance:
         """Running weight for smooth weighted round robin."""
 
     def forget_failures(self) -> None:
-        """End its ejection, because another host has taken its place, or its maintenance has ended."""
+        """End its ejection, because another host has taken its place, or it is in service again."""
         self.failures = 0
         self.timeouts = 0
         self.server_errors = 0
@@ -65,7 +65,7 @@ class InstanceList:
     def __init__(self, owner: Balancer) -> None:
         self.by_key: dict[Key, Instance] = {}
         self.in_service: list[Instance] = []
-        """Those that are not in maintenance mode."""
+        """Those that may get new calls, at least as a last resort."""
         self.healthy: list[Instance] = []
         self.unresponsive: list[Instance] = []
         self.have_equal_weights = True
@@ -136,7 +136,7 @@ class InstanceList:
 
 
 def _usability(endpoint: Endpoint) -> int:
-    """Rank endpoints with the same key. Maintenance mode comes before a failure, which allows panic routing."""
+    """Rank endpoints with the same key. One that gets no calls comes before a last resort."""
     if endpoint.healthy:
         return 2
     return 0 if endpoint.in_service else 1

@@ -56,7 +56,7 @@ class UpstreamSettings:
         locality = str(config.get("locality") or "")
         self.balancer = BalancerOptions(
             policy=policy if policy in POLICIES else PEAK_EWMA,
-            panic_threshold=_fraction(config.get("panic_threshold")),
+            panic_threshold=panic_threshold(config),
             failures_to_eject=max(1, int(number(config.get("failures_to_eject"), 1))),
             prefer_node=me.node if me and locality == "node" else "",
             prefer_zone=me.zone if me and locality in ("node", "zone") else "",
@@ -160,9 +160,9 @@ def _seconds(value: object) -> float:
         return 0.0  # the value comes from a registration, which is not validated
 
 
-def _fraction(value: object) -> float:
-    """Return a fraction from 0 to 1, or 0 if the value is out of range."""
-    fraction = number(value, 0.0)
+def panic_threshold(config: Mapping[str, object]) -> float:
+    """Return that setting of an upstream: a fraction from 0 to 1, or 0 if the value is out of range."""
+    fraction = number(config.get("panic_threshold"), 0.0)
     # A larger value may be meant as a percentage. Clamping it to 1 would ignore all health checks.
     return fraction if fraction <= 1 else 0.0
 

@@ -34,8 +34,8 @@ async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.so
 
 
 def start_polls() -> Backoff:
-    """Return the pauses between the probes of a starting application. They add a tenth to its start, up to 1 s."""
-    return Backoff(0.05, 1.0, factor=1.1, jitter=0.0)
+    """Return the pauses between the probes of a starting application. They add a tenth to its start, up to 0.5 s."""
+    return Backoff(0.05, 0.5, factor=1.1, jitter=0.0)
 
 
 async def accepts_connections(

@@ -9,17 +9,11 @@ from typing import Any
 import msgspec
 
 from raftstate.entries.checks import body_fields, read_entry
-from raftstate.entries.kinds.service_resolver import ResolverEntry
 from raftstate.entries.kinds.service_router import RouterEntry, RouteSchema
 from raftstate.entries.schema import Problems
 from raftstate.model.proxy.plan import QueryCondition
 from raftstate.model.rows.intention import DENY, HeaderMatch, HTTPMatch, Permission
 
-NOT_CRITICAL = 'not (Checks.Status == "critical")'
-CRITICAL_INSTANCES = (
-    "calls go to critical instances if no healthy one is left; to fail them as Consul does, give each target a "
-    f"subset, such as its DefaultSubset, whose Filter includes {NOT_CRITICAL}"
-)
 _EVERY_REQUEST = (HTTPMatch(), HTTPMatch(path_prefix="/"), HTTPMatch(path_regex=".*"), HTTPMatch(path_regex="/.*"))
 _ESCAPE = re.compile("%[0-9A-Fa-f]{2}")
 
@@ -29,8 +23,6 @@ def other_meanings(kind: str, name: str, fields: Mapping[str, Any], *, default_a
     problems: list[tuple[str, str]] = []
     if kind == "service-router":
         problems += _in_router(read_entry(kind, name, body_fields(fields)))
-    elif kind == "service-resolver":
-        problems += _in_resolver(read_entry(kind, name, body_fields(fields)))
     for prefix, permissions in permission_lists(kind, fields):
         problems += ((prefix + at, text) for at, text in _in_permissions(permissions, default_allow=default_allow))
     return [f"{kind} {name!r}: {at}: {text}" for at, text in problems]
@@ -101,14 +93,3 @@ def _in_router(router: RouterEntry) -> Problems:
         if any(map(is_written_encoded, route.http.query_param)):
             text = "is compared after decoding; to match the same requests as Consul, decode its escapes and + signs"
             yield f"{at}.QueryParam", text
-
-
-def _in_resolver(resolver: ResolverEntry) -> Problems:
-    """Only a resolver that is about health is named, although the rule holds for every service."""
-    subsets = (resolver.subsets or {}).values()
-    if any("Checks.Status" in subset.filter for subset in subsets):
-        return
-    if any(subset.only_passing for subset in subsets):
-        yield "Subsets", f'{CRITICAL_INSTANCES}, and for OnlyPassing the same for "warning"'
-    elif resolver.failover:
-        yield "Failover", CRITICAL_INSTANCES

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from node.api.desired_state.rows import INTENTION, Row
+from node.api.desired_state.rows import Row
 from raftstate.model.values.input_warnings import warn
 
 
@@ -19,7 +19,7 @@ def warn_of_routing_differences(rows: Iterable[Row]) -> None:
 
 def changed_meanings(rows: Sequence[Row], *, default_allow: bool) -> list[str]:
     """Describe the valid rows from Consul that will mean something else, each with the edit that prevents it."""
-    from raftstate.entries.consul_meanings import CRITICAL_INSTANCES, other_meanings, overridden_by_splits
+    from raftstate.entries.consul_meanings import other_meanings, overridden_by_splits
 
     texts = [
         text for row in rows for text in other_meanings(row.kind, row.name, row.fields, default_allow=default_allow)
@@ -29,6 +29,4 @@ def changed_meanings(rows: Sequence[Row], *, default_allow: bool) -> list[str]:
         if row.kind == "service-router" and (names := overridden_by_splits(row.fields, splitters)):
             edit = "to let the route win as in Consul, remove that change from the split"
             texts.append(f"{row.kind} {row.name!r}: a split's change of {', '.join(names)} wins; {edit}")
-    if any(row.kind in (INTENTION, "proxy-defaults") or row.kind.startswith("service-") for row in rows):
-        texts.append(f"every service in the mesh: {CRITICAL_INSTANCES}")
     return texts

@@ -2,11 +2,32 @@
 
 from __future__ import annotations
 
-from cli.commands.upgrade.rules import Rule
+from collections.abc import Iterator
 
-RULES: tuple[Rule, ...] = ()
+from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.rules import Affected, Rule, values
+from node.backend.selection.eligibility import Eligibility, eligibility
+
+
+def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]:
+    """Yield the mesh services that get calls only because failing instances are a last resort."""
+    linked = {
+        name for _, entry in inventory.entries("terminating-gateway") for name in values(entry, "Services.Name")
+    }
+    called = [(proxy.destination_service_name, row) for row, proxy in inventory.sidecars if proxy.local_service_port]
+    called += [(row.service.service, row) for row in inventory.instances if row.service.service in linked]
+    usable = {name for name, row in called if eligibility(row) is not Eligibility.NEVER}
+    failing = {name for name, row in called if not row.in_maintenance()}
+    for name in sorted(failing - usable):
+        change = "all of its instances fail a health check, so it will get no calls"
+        yield Affected("service", name, change, "repair the application or its check")
+
+
+RULES: tuple[Rule, ...] = (_services_that_fail_their_checks,)
 
 NOTES: tuple[str, ...] = (
+    "An instance that fails a check, or has not passed its TTL check yet, gets no calls even if it is the only one.",
+    "An app that returns beside a running sidecar may wait a fifth of its downtime for calls, at most one interval.",
     "Automatic upstream ports skip those of a stopped sidecar, until its instance is deregistered.",
     "A wrapped command without a port that fails leaves its instance critical until its next start.",
     "A binding rule's negated test no longer matches a claim that is not mapped, or a list that is omitted.",

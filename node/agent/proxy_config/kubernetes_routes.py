@@ -49,6 +49,8 @@ class RouteFeeds:
         self._feeds: dict[str, _RouteFeed] = {}
         self.entries: tuple[Entry, Entry] = (None, None)
         """The caller's ``service-defaults``, and the ``proxy-defaults``."""
+        self.is_outdated = False
+        """Whether the agent has lost its leader, so that a pod that has failed a check may have recovered."""
 
     def __contains__(self, name: str) -> bool:
         return name in self._feeds
@@ -99,7 +101,7 @@ class RouteFeeds:
 
     def upstream(self, name: str, token: Authorizer, configure: Configure) -> SidecarUpstream | None:
         """Return a watched upstream, with the pods that the token may read; None while they are not known."""
-        return self._feeds[name].configuration(self.entries, token, configure)
+        return self._feeds[name].configuration(self.entries, token, configure, self.is_outdated)
 
 
 class _RouteFeed:
@@ -116,7 +118,7 @@ class _RouteFeed:
         self._config: SidecarUpstream | None = None
 
     def configuration(
-        self, entries: tuple[Entry, Entry], token: Authorizer, configure: Configure
+        self, entries: tuple[Entry, Entry], token: Authorizer, configure: Configure, is_outdated: bool
     ) -> SidecarUpstream | None:
         name = self.destination.mesh_name
         if not token.allows("service", name, READ):
@@ -125,11 +127,11 @@ class _RouteFeed:
         chained = configure(chain) if chain is not None else None
         self.awaits_chain = chain is not None and chained is None
         pods = self.view.typed(RoutedPod)
-        inputs = (pods, entries, token, name, chained)
+        inputs = (pods, entries, token, name, chained, is_outdated)
         if self.view.is_loaded and not self.awaits_chain and inputs != self._inputs:
             self._inputs = inputs
             visible = [pod for pod in pods if token.allows("service", endpoint_of(pod.sidecar).service, READ)]
-            self._config = replace(_upstream(self._name, self._port, visible, *entries), mesh_name=name)
+            self._config = replace(_upstream(self._name, self._port, visible, *entries, is_outdated), mesh_name=name)
             if chained is not None:
                 self._config = _with_chain(self._config, chained, is_first_port=not self.destination.chain_port)
         return self._config
@@ -179,7 +181,7 @@ def _target(pod: RoutedPod, port: int) -> TargetPort | None:
 
 
 def _upstream(
-    name: str, port: int, pods: Sequence[RoutedPod], defaults: Entry, proxy_defaults: Entry
+    name: str, port: int, pods: Sequence[RoutedPod], defaults: Entry, proxy_defaults: Entry, is_outdated: bool
 ) -> SidecarUpstream:
     """Each endpoint has its own identity and port. If their protocols differ, calls are relayed as TCP."""
     service = parse_upstream_name(name)[0]
@@ -193,7 +195,10 @@ def _upstream(
         "",
         0,
         protocol=protocol_of(config) or common_protocol or "tcp",
-        endpoints=tuple(replace(endpoint_of(pod.sidecar), port_name=target.name or UNSET) for pod, target in targets),
+        endpoints=tuple(
+            replace(endpoint_of(pod.sidecar, uses_failing=is_outdated), port_name=target.name or UNSET)
+            for pod, target in targets
+        ),
         config=config,
         on_demand=True,
         affinity_s=pods[0].affinity_s if pods else 0,

@@ -157,8 +157,7 @@ def _routes_of(
 ) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
-    Service and subset routes exclude instances that are revoked or in maintenance, because the gateway picks the
-    instance for Envoy callers.
+    On service and subset routes, the gateway picks the instance for an Envoy.
     """
     routes = {}
     for endpoint in endpoints_in(view):
@@ -168,15 +167,23 @@ def _routes_of(
         target = Target(
             "", service, filter=subset_filter, only_passing=only_passing, any_element=any_element or msgspec.UNSET
         )
-        with suppress(BadFilter):  # the caller's agent reports it
-            endpoints = [
-                item for item in endpoints_in(view, target) if item.in_service and not _is_revoked(item, revoked)
-            ]
-            healthy = [endpoint for endpoint in endpoints if endpoint.healthy]
-            routes[service_route(service, subset_filter, only_passing=only_passing)] = _route(
-                service, healthy or endpoints
-            )
+        with suppress(BadFilter):  # the diagnosis of the caller's cluster reports it
+            route = _route(service, _choices(view, target, revoked))
+            routes[service_route(service, subset_filter, only_passing=only_passing)] = route
     return routes
+
+
+def _choices(view: View, target: Target, revoked: _Revoked) -> list[Endpoint]:
+    """Return the healthy instances of a target, or else its last resorts, or else those that fail a check.
+
+    The caller's agent decides about the last kind: if it may not use them, it does not give its Envoy this gateway.
+    """
+    for uses_failing in (False, True):
+        endpoints = endpoints_in(view, target, uses_failing=uses_failing)
+        usable = [item for item in endpoints if item.in_service and not _is_revoked(item, revoked)]
+        if usable:
+            return [item for item in usable if item.healthy] or usable
+    return []
 
 
 def _route(service: str, endpoints: Iterable[Endpoint]) -> Route:

@@ -62,7 +62,7 @@ class PlanInstances:
         self._plan_targets: Mapping[str, Target] = {}
         self._by_service: dict[str, dict[str, Target]] = {}
         self._protocols: dict[str, str] = {}
-        self._bad_filters: dict[str, str] = {}
+        self._uses_failing = False
         self._views: dict[str, tuple[View, Callable[[], None]]] = {}
         self._registered: dict[str, Instances] = {}
         self._stale: set[str] = set()
@@ -84,11 +84,6 @@ class PlanInstances:
         return protocols.pop() if len(protocols) == 1 else ""
 
     @property
-    def bad_filter(self) -> str:
-        """Why the filter of a subset cannot be applied; empty if all can."""
-        return next(iter(self._bad_filters.values()), "")
-
-    @property
     def remote_error(self) -> str:
         """Why there are no endpoints, if all targets are in linked clusters."""
         error = ""
@@ -100,6 +95,12 @@ class PlanInstances:
             text = f"{describe_service(*split_service_key(service))} has no instance with a sidecar{cause}"
             error = error or view.error or text
         return error
+
+    def use_failing(self, uses_failing: bool) -> None:
+        """Set whether instances that fail a check are a last resort, from the next `update` on."""
+        if uses_failing != self._uses_failing:
+            self._uses_failing = uses_failing
+            self._stale.update(self._by_service)
 
     def prefetch(self, service: str) -> None:
         """Start watching a service that the plan will probably route to, before the plan is known."""
@@ -128,7 +129,7 @@ class PlanInstances:
                 protocol = port_protocol(target, declared_ports(view)) if target.port_protocols else ""
                 protocol = protocol or registered_protocol(view)
                 self._protocols[service] = protocol
-                endpoints[id] = self._endpoints_of(id, target, view)
+                endpoints[id] = self._endpoints_of(target, view)
                 current = msgspec.structs.replace(target, protocol=protocol) if protocol else target
                 if id in changed_targets or self.targets.get(id) != current:
                     changed_targets[id] = current
@@ -175,7 +176,6 @@ class PlanInstances:
         for id, target in changes.items():
             if (old := before.get(id)) is not None:
                 self._dropped.add(id)
-                self._bad_filters.pop(id, None)
                 del self._by_service[_service_of(old)][id]
                 if not self._by_service[_service_of(old)]:
                     del self._by_service[_service_of(old)]
@@ -184,13 +184,10 @@ class PlanInstances:
                 self._by_service.setdefault(_service_of(target), {})[id] = target
                 self._acquire(_service_of(target))
 
-    def _endpoints_of(self, id: str, target: Target, view: View) -> tuple[Endpoint, ...]:
-        self._bad_filters.pop(id, None)
+    def _endpoints_of(self, target: Target, view: View) -> tuple[Endpoint, ...]:
         try:
-            return endpoints_in(view, target)
-        except BadFilter as error:
-            if not peer_of(target.cluster):  # a peer's own subset must not break the other targets
-                self._bad_filters[id] = str(error)
+            return endpoints_in(view, target, uses_failing=self._uses_failing or view.is_outdated)
+        except BadFilter:  # only this target is empty, and the diagnosis names its filter
             return ()
 
     def _routed_to(self) -> Instances:

@@ -68,7 +68,8 @@ class SidecarBuilder(ConfigBuilder):
             sections["transparent"] = (
                 self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
             )
-        inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial
+        self.transparent.routes.is_outdated = self._is_outdated
+        inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial, self._is_outdated
         on_demand = self.transparent.upstreams(settings, lambda item: self._upstream(item, partial), inputs)
         on_demand = self.adapter.on_demand(on_demand)
         if self.transparent.wanted and not self._entries_loaded:  # the mode is not known yet

@@ -13,6 +13,7 @@ from node.agent.proxy_config.builder import ConfigBuilder, KindPart
 from node.agent.proxy_config.jwt_providers import required_by_intentions
 from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.request_rules import RequestRules
+from node.backend.selection.eligibility import eligibility, most_eligible
 from node.backend.selection.proxy_settings import mode_of
 from node.backend.state_reads.live_views import View, ViewSet
 from raftstate.entries.destination import stored_destination
@@ -23,7 +24,7 @@ from raftstate.model.proxy.external_authz import denial_of_all
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import default_protocol
 from raftstate.model.proxy.settings import sidecar_config
-from raftstate.model.rows.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
+from raftstate.model.rows.catalog import KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.rows.intention import ENFORCE, Intention, by_precedence
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.ports import default_port_name
@@ -49,6 +50,7 @@ class TerminatingGatewayBuilder(ConfigBuilder):
         upstreams = self._configure(self._declared_upstreams(served), partial)
         rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
         external.watch_peers(self.proxy.capabilities.clusters and self._has_peers)
+        external.use_failing(self._is_outdated)
         services = external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
         return KindPart(upstreams, {"hosts": external.hosts(), "external": services}, external.jwt_requirements())
 
@@ -76,6 +78,7 @@ class ExternalServices:
         """Like ``_views``, for the intentions of peers (`DestinationIntentions`); None without peers."""
         self._stale: set[str] = set()
         self._proxy_defaults: Entry | None = None
+        self._uses_failing = False
         self._by_name: dict[str, ExternalService] = {}
         self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
         """The JWT requirements of each service whose intentions have any."""
@@ -105,6 +108,12 @@ class ExternalServices:
             self._peer_intentions = {} if has_peers else None
             for service in self._views:
                 self._acquire_peer_intentions(service)
+            self._stale.update(self._views)
+
+    def use_failing(self, uses_failing: bool) -> None:
+        """Set whether instances that fail a check are a last resort."""
+        if uses_failing != self._uses_failing:
+            self._uses_failing = uses_failing
             self._stale.update(self._views)
 
     def includes(self, service: str) -> bool:
@@ -157,7 +166,9 @@ class ExternalServices:
         intentions = tuple(
             row for view in (views.intentions, *self._peer_views(name)) for row in view.typed(Intention)
         )
-        service = service_of(self._linked[name], instances, defaults, intentions, self._proxy_defaults)
+        service = service_of(
+            self._linked[name], instances, defaults, intentions, self._proxy_defaults, uses_failing=self._uses_failing
+        )
         if declared_authz("service-defaults", name, defaults):
             service = msgspec.structs.replace(service, intentions=(denial_of_all(name),), mode=ENFORCE)
         return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
@@ -214,12 +225,14 @@ def service_of(
     defaults: Entry | None,
     intentions: tuple[Intention, ...],
     proxy_defaults: Entry | None,
+    *,
+    uses_failing: bool = False,
 ) -> ExternalService:
-    """Return the gateway's configuration for one external service."""
+    """Return the gateway's configuration for one external service. ``uses_failing``: see `eligibility`."""
     protocol = default_protocol(defaults, proxy_defaults) or "tcp"
     destination = stored_destination(defaults)
     default_port = _default_port(instances)
-    endpoints = external_endpoints_of(instances, defaults)
+    endpoints = external_endpoints_of(instances, defaults, uses_failing=uses_failing)
     tls = tls_of(link, protocol, endpoints)
     return ExternalService(
         name=link.service,
@@ -233,7 +246,7 @@ def service_of(
         mode=mode_of(defaults, proxy_defaults),
         config=sidecar_config({}, defaults, proxy_defaults),
         port_name=default_port,
-        other_ports=tuple(_other_ports(link, instances, defaults, protocol)),
+        other_ports=tuple(_other_ports(link, instances, defaults, protocol, uses_failing)),
     )
 
 
@@ -245,13 +258,17 @@ def _default_port(instances: Iterable[InstanceHealth]) -> str:
 
 
 def _other_ports(
-    link: GatewayLink, instances: tuple[InstanceHealth, ...], defaults: Entry | None, service_protocol: str
+    link: GatewayLink,
+    instances: tuple[InstanceHealth, ...],
+    defaults: Entry | None,
+    service_protocol: str,
+    uses_failing: bool,
 ) -> Iterator[ExternalPort]:
     names = {port.name for row in instances for port in row.service.ports or ()}
     protocols = dict(port_protocols(defaults))
     for name in sorted(names - {_default_port(instances)}):
         protocol = protocols.get(name, service_protocol)
-        endpoints = _usable_endpoints((row, _number_of(row, name)) for row in instances)
+        endpoints = _usable_endpoints(((row, _number_of(row, name)) for row in instances), uses_failing)
         yield ExternalPort(name, protocol, endpoints, tls_of(link, protocol, endpoints))
 
 
@@ -260,24 +277,25 @@ def _number_of(row: InstanceHealth, port_name: str) -> int:
     return next((port.port for port in row.service.ports or () if port.name == port_name), 0)
 
 
-def _usable_endpoints(numbered: Iterable[tuple[InstanceHealth, int]]) -> tuple[ExternalEndpoint, ...]:
-    """Return the healthy instances that have a number, or else all such that are not in maintenance mode."""
-    candidates = [
-        (row, number)
+def _usable_endpoints(
+    numbered: Iterable[tuple[InstanceHealth, int]], uses_failing: bool
+) -> tuple[ExternalEndpoint, ...]:
+    """Return those of the instances with a number that get new calls."""
+    rated = (
+        (ExternalEndpoint(row.dial_address(), number), eligibility(row, uses_failing=uses_failing))
         for row, number in numbered
-        if number and row.service.kind == KIND_TYPICAL and not row.in_maintenance()
-    ]
-    healthy = [(row, number) for row, number in candidates if row.status() != CRITICAL]
-    return tuple(dict.fromkeys(ExternalEndpoint(row.dial_address(), number) for row, number in healthy or candidates))
+        if number and row.service.kind == KIND_TYPICAL
+    )
+    return tuple(dict.fromkeys(most_eligible(rated)))
 
 
 def external_endpoints_of(
-    instances: tuple[InstanceHealth, ...], defaults: Entry | None
+    instances: tuple[InstanceHealth, ...], defaults: Entry | None, *, uses_failing: bool = False
 ) -> tuple[ExternalEndpoint, ...]:
     """Return the endpoints of a service's default port: its instances and the addresses in its ``Destination``."""
     name = _default_port(instances)
     numbered = ((row, _number_of(row, name) if row.service.ports else row.service.port) for row in instances)
-    endpoints = dict.fromkeys(_usable_endpoints(numbered))
+    endpoints = dict.fromkeys(_usable_endpoints(numbered, uses_failing))
     if (destination := stored_destination(defaults)) is not None:
         endpoints |= {ExternalEndpoint(address, destination.port): None for address in destination.addresses}
     return tuple(endpoints)

@@ -100,7 +100,7 @@ class TransparentFeed:
         """Those that the sidecar only keeps in reserve; see `node.agent.proxy_config.preloading`."""
         self._new_feed = new_feed
         self._upstreams: dict[str, OnDemandUpstream] = {}
-        self._routes = RouteFeeds(view_set, new_feed if self.calls_mesh_names else None)
+        self.routes = RouteFeeds(view_set, new_feed if self.calls_mesh_names else None)
         self._last_inputs: object = None
         self._addresses: View | None = None
         self._directory = _Directory()
@@ -116,7 +116,7 @@ class TransparentFeed:
         self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
     ) -> TransparentConfig | None:
         """Return the section; None while the addresses are not known."""
-        self._routes.entries = (defaults, proxy_defaults)
+        self.routes.entries = (defaults, proxy_defaults)
         port = outbound_port(proxy, defaults, proxy_defaults)
         if not port:
             if self._addresses is not None:
@@ -168,12 +168,12 @@ class TransparentFeed:
     @property
     def feeds(self) -> list[UpstreamFeed]:
         """The feeds of the on-demand upstreams."""
-        return [item.feed for item in self._upstreams.values()] + self._routes.chains
+        return [item.feed for item in self._upstreams.values()] + self.routes.chains
 
     @property
     def has_unknown_upstreams(self) -> bool:
         """Whether the last call of :meth:`upstreams` omitted one that still waits for data."""
-        return not self._routes.are_loaded or any(item.config is None for item in self._upstreams.values())
+        return not self.routes.are_loaded or any(item.config is None for item in self._upstreams.values())
 
     @property
     def is_preloading(self) -> bool:
@@ -215,11 +215,11 @@ class TransparentFeed:
         self._last_inputs = inputs, proxy, token
         before = self._upstreams
         self._upstreams = {}
-        self._routes.watch(self.wanted, self._addresses)
+        self.routes.watch(self.wanted, self._addresses)
         result: list[SidecarUpstream | None] = []
         for name in self._resolvable_names():
-            if name in self._routes and token.allows("service", parse_upstream_name(name)[0], READ):
-                result.append(self._routes.upstream(name, token, configure))
+            if name in self.routes and token.allows("service", parse_upstream_name(name)[0], READ):
+                result.append(self.routes.upstream(name, token, configure))
                 continue
             item = before.get(name)
             routed = self._routed_instances(name)

@@ -20,6 +20,7 @@ from node.backend.selection.upstreams import Resolution, resolve
 from node.backend.state_reads.live_views import View, ViewSet
 from node.config.agent_options import AgentOptions
 from proxy.authz import compile_policy
+from proxy.clusters.settings import panic_threshold
 from raftstate.entries.compiler import plain_plan
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.model.proxy.plan import ROW_PREFIXES, TABLES, Plan
@@ -143,13 +144,14 @@ class UpstreamFeed:
         return True
 
     def configuration(
-        self, defaults: dict[str, Any] | None, *, flat: bool = False, partial: bool = False
+        self, defaults: dict[str, Any] | None, *, flat: bool = False, partial: bool = False, is_outdated: bool = False
     ) -> SidecarUpstream | None:
         """Return the configuration; None while the plan or the instances are not known.
 
         ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar runs release 0.3.0
         or older, and does not support ``Plan.http_routes``. ``partial``: fail closed instead of returning None. A
         service with unknown instances then has no endpoints, and an upstream with an unknown plan has an error.
+        ``is_outdated``: the agent has lost its leader, so an instance that has failed a check may have recovered.
         """
         upstream = self._upstream
         resolution = self._resolution
@@ -183,6 +185,7 @@ class UpstreamFeed:
             port = self._called_port(routing)
             plan = routing.plan_for(port)
             result = msgspec.structs.replace(result, default_ports=routing.default_ports(port))
+        self._instances.use_failing(is_outdated or panic_threshold(result.config) > 0)
         if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
             return unavailable
         result = self._with_plan(plan, result)
@@ -236,9 +239,6 @@ class UpstreamFeed:
         instances = self._instances
         if plan.error:
             return msgspec.structs.replace(result, error=plan.error)
-        if instances.bad_filter:
-            text = f"a subset of {result.service!r} has no instances: {instances.bad_filter}"
-            return msgspec.structs.replace(result, error=text)
         if self.listener is None and (error := instances.remote_error):
             result = msgspec.structs.replace(result, error=error)
         protocol = upstream_protocol(result.config, instances.protocol, plan)

@@ -16,7 +16,7 @@ from node.agent.streams.probes import PROBE_WAIT_S, SidecarProbes
 from node.backend.state_reads.live_views import View, Views
 from node.config.definitions.services_and_checks import ServiceDefinition
 from proxy.net.reachable import accepts_connections, start_polls
-from raftstate.model.rows.catalog import ServiceProxy
+from raftstate.model.rows.catalog import CRITICAL, Check, ServiceProxy
 from raftstate.model.rows.new_defaults import WAIT_FOR_APP
 from raftstate.model.values.address import LOOPBACK
 
@@ -27,7 +27,10 @@ report that the app listens is lost, the next request follows after this time an
 
 
 class AppStart:
-    """``has_leader``: whether the servers can be asked. ``end_wait`` saves that a sidecar's app has listened."""
+    """Watches the apps of new sidecars. ``has_leader``: whether the servers can be asked.
+
+    ``on_listen`` is called with a sidecar's ID when its app listens. ``end_wait`` saves that the wait has ended.
+    """
 
     def __init__(
         self,
@@ -35,12 +38,14 @@ class AppStart:
         views: Views,
         probes: SidecarProbes,
         has_leader: Callable[[], bool],
+        on_listen: Callable[[str], None],
         end_wait: Callable[[str], Awaitable[None]],
     ) -> None:
         self._local = local
         self._views = views
         self._probes = probes
         self._has_leader = has_leader
+        self._on_listen = on_listen
         self._end_wait = end_wait
 
     async def must_wait(self, sidecar: ServiceDefinition, *, shares_network: bool) -> bool:
@@ -55,6 +60,12 @@ class AppStart:
             return _may_apply(defaults) and not (shares_network and await _listens(proxy))
         finally:
             self._views.release(defaults)
+
+    async def watch(self, sidecar: ConnectedSidecar) -> None:
+        """For a sidecar that does not wait: report when its app listens, if a critical check may depend on that."""
+        checks = self._local.checks_of(sidecar.instance)
+        if _ports(sidecar.feed.proxy.settings) and any(_is_failing_probe(check.row) for check in checks):
+            await self._poll(sidecar)
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
         """Wait until the app listens, or until the cluster turns the wait off."""
@@ -76,6 +87,7 @@ class AppStart:
         polls = start_polls()
         while not await self._has_started(sidecar):  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(polls.next_s())
+        self._on_listen(sidecar.id)
 
     async def _has_started(self, sidecar: ConnectedSidecar) -> bool:
         if sidecar.owner.is_envoy:
@@ -86,6 +98,10 @@ class AppStart:
                 results = await self._probes.request(sidecar, app=True, wait_s=SIDECAR_WAIT_S)
                 return not any(result.cause for result in results)
         return False
+
+
+def _is_failing_probe(check: Check) -> bool:
+    return check.status == CRITICAL and bool(check.interval)
 
 
 def _may_apply(defaults: View) -> bool:

@@ -11,7 +11,7 @@ import socket
 
 import msgspec
 
-from node.agent.checks.runner import CheckResult, Probe
+from node.agent.checks.runner import CheckResult, Probe, run_probe
 from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.streams.health import StreamHealth
@@ -30,6 +30,14 @@ def target_host(definition: CheckDefinition) -> str:
         return parse_url(definition.http).host
     target = definition.tcp or definition.udp or definition.grpc.partition("/")[0] or definition.h2ping
     return split_host_port(target)[0] if target else ""
+
+
+def _host_of(definition: CheckDefinition) -> str:
+    """Return the host of a service's check; empty if no sidecar can run the check."""
+    try:
+        return target_host(definition) if definition.service_id else ""
+    except ValueError:  # the direct probe reports it
+        return ""
 
 
 class ExposedChecks:
@@ -51,30 +59,38 @@ class ExposedChecks:
 
     def route(self, definition: CheckDefinition, direct: Probe) -> Probe:
         """Return a probe that uses the sidecar of the check's service when it has to, and otherwise ``direct``."""
-        try:
-            host = target_host(definition) if definition.service_id else ""
-        except ValueError:  # the direct probe reports it
-            host = ""
+        host = _host_of(definition)
         if not host:
             return direct
 
         async def probe() -> CheckResult:
             while self._is_app(definition.service_id, host):
                 sidecar = for_instance(self._connected, definition.service_id)
-                if sidecar is None and self._will_reconnect(definition.service_id):
-                    await asyncio.sleep(POLL_S)
-                elif sidecar is None or not self._runs_checks(sidecar):
+                if sidecar is None or not self._runs_checks(sidecar):
                     break
-                elif (result := await self._run(sidecar, definition)) is not None:
+                if (result := await self._run(sidecar, definition)) is not None:
                     return result
             return await direct()
 
         return probe
 
+    async def until_ready(self, definition: CheckDefinition, direct: Probe) -> None:
+        """After the agent's start, wait for the sidecar that ran a check, unless the check passes without it."""
+        instance = definition.service_id
+        if not (self._will_reconnect(instance) and self._is_app(instance, _host_of(definition))):
+            return
+        is_isolated = self._local.services[instance + SIDECAR_SUFFIX].origin.is_isolated
+        if not is_isolated and (await run_probe(direct, definition)).status != CRITICAL:
+            return
+        while self._will_reconnect(instance):  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(POLL_S)
+
     def _is_app(self, instance: str, host: str) -> bool:
         """Whether a check's host is the app's. The agent runs checks of other hosts, such as a database."""
         app = self._local.services.get(instance)
-        return app is not None and (host in self._own_hosts or host == app.row.address or is_loopback(host))
+        if app is None or not host:
+            return False
+        return host in self._own_hosts or host == app.row.address or is_loopback(host)
 
     def _will_reconnect(self, instance: str) -> bool:
         """Whether the agent has just started, and is waiting for a sidecar that ran the checks before."""
@@ -98,5 +114,5 @@ class ExposedChecks:
             request.cancel()
         for result in request.result():
             if result.cause in (PASSING, WARNING, CRITICAL):
-                return CheckResult(result.cause, result.text)
+                return CheckResult(result.cause, result.text, is_refused=bool(result.address))
         return CheckResult(CRITICAL, "the sidecar runs an older release without Expose.Checks: restart it")

@@ -180,6 +180,8 @@ class SidecarStreams:
                 tasks.append(self._tasks.start_job(AgentJob.PROXY_ACKNOWLEDGEMENTS, monitor))
             if awaits_app:
                 tasks.append(self._tasks.spawn(self._app_start.wait(sidecar)))
+            elif can_probe_app and is_starting:
+                tasks.append(self._tasks.spawn(self._app_start.watch(sidecar)))
             yield sidecar.feed
         finally:
             for task in tasks:

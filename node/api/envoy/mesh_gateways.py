@@ -14,6 +14,9 @@ from node.api.envoy.types import EnvoyConfig
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.mesh_gateway import GatewayPath, RoutedName, service_route
+from raftstate.model.values.caller_name import hashed_label
+
+_AVOIDED = "avoided"
 
 
 def routed_name(upstream: SidecarUpstream, target: Target) -> RoutedName | None:
@@ -32,12 +35,28 @@ def through_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
     targets = dict(upstream.targets)
     for id, target in upstream.plan.targets.items():
         if (name := routed_name(upstream, target)) is not None and (instances := targets.get(id)):
-            healthy = any(instance.healthy for instance in instances)
-            targets[id] = tuple(
-                Endpoint("", host, port, target.service, name.route, healthy=healthy, cluster=target.cluster)
-                for host, port in upstream.gateway_paths[target.cluster].addresses
+            gateway = Endpoint(
+                "",
+                "",
+                0,
+                target.service,
+                name.route,
+                healthy=any(instance.healthy for instance in instances),
+                meta=_avoided(instances),
+                cluster=target.cluster,
             )
+            is_usable = any(instance.in_service for instance in instances)
+            addresses = upstream.gateway_paths[target.cluster].addresses if is_usable else ()
+            targets[id] = tuple(replace(gateway, address=host, port=port) for host, port in addresses)
     return replace(upstream, targets=targets)
+
+
+def _avoided(instances: Sequence[Endpoint]) -> dict[str, str]:
+    """Return the ``meta`` of a gateway's endpoint: a digest of the instances that the gateway does not choose."""
+    has_healthy = any(item.healthy for item in instances)
+    avoided = [item for item in instances if not (item.healthy if has_healthy else item.in_service)]
+    names = [name for item in avoided for name in (item.node, item.service_id)]
+    return {_AVOIDED: hashed_label(*names)} if names else {}
 
 
 def with_failover(
@@ -77,10 +96,13 @@ def target_locality(endpoint: Endpoint) -> EnvoyConfig:
 
     When a failover gives an address to another target, Envoy updates the host in place and keeps its connections,
     which are still routed to the old target. It replaces the host and drains them only if the locality has changed.
+    The same holds for connections that a gateway has routed to an instance that no longer gets calls.
     """
     if not endpoint.cluster:
         return {}
-    return {"locality": {"region": endpoint.cluster, "zone": endpoint.service, "sub_zone": gateway_route(endpoint)}}
+    route = gateway_route(endpoint)
+    sub_zone = route and route + endpoint.meta.get(_AVOIDED, "")
+    return {"locality": {"region": endpoint.cluster, "zone": endpoint.service, "sub_zone": sub_zone}}
 
 
 def gateway_route(endpoint: Endpoint) -> str:

@@ -11,7 +11,7 @@ from node.api.envoy.failures import CompileFailures
 from node.api.envoy.hostnames import Lookups, with_ip_addresses
 from node.api.envoy.mesh_gateways import through_gateways
 from node.api.envoy.types import UPSTREAM
-from raftstate.model.proxy.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.sidecar import CallerTrust, Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream, key_of
 from raftstate.model.proxy.transparent import TransparentConfig
 from raftstate.model.rows.certificates import Leaf, Revocation
 from raftstate.model.rows.intention import AUDIT, ENFORCE, Intention
@@ -20,6 +20,9 @@ from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.mesh_gateway import cluster_label
 
 log = logging.getLogger("lictor.xds")
+
+OUT_OF_SERVICE = " out of service"
+"""A key of ``SidecarUpstream.targets`` that is no target's ID; see `only_in_service`."""
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -86,13 +89,24 @@ class Snapshot(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, intentions=(), default_allow=True) if self.audits else self
 
 
-def without_maintenance(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Leave out the instances in maintenance mode, because in a panic Envoy uses every endpoint that it has."""
-    return msgspec.structs.replace(
-        upstream,
-        endpoints=tuple(item for item in upstream.endpoints if item.in_service),
-        targets={id: tuple(item for item in group if item.in_service) for id, group in upstream.targets.items()},
-    )
+def only_in_service(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Leave out the instances that get no new calls, because in a panic Envoy uses every endpoint that it has.
+
+    They move to a group that no cluster has, so that their revocation still closes the calls that are open.
+    """
+    groups = (upstream.endpoints, *upstream.targets.values())
+    left_out = tuple(item for group in groups for item in group if not item.in_service)
+    if not left_out:
+        return upstream
+    targets = {id: _in_service(group) for id, group in upstream.targets.items()}
+    targets[OUT_OF_SERVICE] = left_out
+    return msgspec.structs.replace(upstream, endpoints=_in_service(upstream.endpoints), targets=targets)
+
+
+def _in_service(group: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+    """A silent host is no last resort if another has replaced it at its address, and gets no calls."""
+    closed = {key_of(item) for item in group if not item.in_service}
+    return tuple(item for item in group if item.healthy or key_of(item) not in closed)
 
 
 class SnapshotBuilder:
@@ -132,7 +146,7 @@ class SnapshotBuilder:
         skipped = {}
         for upstream in (item for item in upstreams if not item.mirror_only):
             with self.failures.isolate(UPSTREAM + upstream.name):
-                dialable, errors = with_ip_addresses(through_gateways(without_maintenance(upstream)), lookups)
+                dialable, errors = with_ip_addresses(only_in_service(through_gateways(upstream)), lookups)
                 result.append(dialable)
                 if errors:
                     skipped[upstream.name] = errors[0]

@@ -68,7 +68,7 @@ class QuerySpec(msgspec.Struct, frozen=True):
     is_throttled: bool = False
     """Its view may lag by 1 s. Only anti-entropy reads it, and each of a node's registrations refreshes all rows."""
     follows_link: bool = False
-    """A subscription in another cluster also gets an event when the link goes down or returns."""
+    """A subscription in another cluster also gets an event when the link or that cluster's leader goes or returns."""
     optional: bool = False
     """Servers of an older release lack it. Its view then keeps its rows, or stays empty."""
     fallback: str = ""
@@ -126,7 +126,9 @@ QUERIES: dict[str, QuerySpec] = {
     "kubernetes.ports": QuerySpec(_CATALOG, list[ServicePort], _keyed_by("name"), optional=True),
     "health.service": QuerySpec(rules.HEALTH, list[InstanceHealth], _INSTANCE),
     "health.services": QuerySpec(rules.HEALTH, list[InstanceHealth]),
-    "health.connect": QuerySpec(rules.PROXY_HEALTH, list[InstanceHealth], _INSTANCE, per_upstream=True),
+    "health.connect": QuerySpec(
+        rules.PROXY_HEALTH, list[InstanceHealth], _INSTANCE, per_upstream=True, follows_link=True
+    ),
     "health.ingress": QuerySpec(rules.PROXY_HEALTH, list[InstanceHealth], _INSTANCE),
     "health.node": QuerySpec(rules.INSTANCES, list[Check], _CHECK, is_throttled=True),
     "health.checks": _CHECKS,
@@ -196,7 +198,7 @@ QUERIES: dict[str, QuerySpec] = {
     "exports.list": QuerySpec(_MESH),
     "exports.consumers": QuerySpec(_MESH),
     "link.trust": QuerySpec(Unfiltered.NO_TOKEN),
-    "link.instances": QuerySpec(Unfiltered.NO_TOKEN, list[InstanceHealth], _INSTANCE),
+    "link.instances": QuerySpec(Unfiltered.NO_TOKEN, list[InstanceHealth], _INSTANCE, follows_link=True),
     "mesh_gateway.list": QuerySpec(
         Unfiltered.NO_TOKEN, list[MeshGateway], _keyed_by("node", "id"), follows_link=True
     ),

@@ -35,7 +35,7 @@ class _Instance(NamedTuple):
 _sort_key, _key, _endpoint, _protocol = map(itemgetter, range(4))
 
 
-def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
+def _instances(view: View, target: Target = ALL_INSTANCES, uses_failing: bool = False) -> list[_Instance]:
     """Return the instances in a view that belong to a target. Unchanged instances keep their object identity.
 
     Raises :class:`raftstate.model.values.filter.BadFilter`.
@@ -46,17 +46,17 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
 
     def convert(key: str, _: Any) -> _Instance | None:
         row = rows[key]
-        cluster = view.cluster
-        endpoint = (
-            _remote_endpoint(row, target, destination, cluster) if cluster else endpoint_of(row, target, destination)
-        )
-        proxy = row.service.proxy
-        if not matches(rows[key]):
+        if not matches(row):
             return None
+        if view.cluster:
+            endpoint = _remote_endpoint(row, target, destination, view.cluster, uses_failing)
+        else:
+            endpoint = endpoint_of(row, target, destination, uses_failing=uses_failing)
+        proxy = row.service.proxy
         protocol = protocol_of(proxy.config) if proxy is not None else None
         return _Instance(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
-    name = ("instances", target.subset_filter, target.any_element, target.only_passing, target.port)
+    name = ("instances", target.subset_filter, target.any_element, target.only_passing, target.port, uses_failing)
     return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
 
 
@@ -65,11 +65,12 @@ def instances_query(cluster: str) -> str:
     return "link.instances" if federated_datacenter(cluster) else "health.connect"
 
 
-def _remote_endpoint(row: InstanceHealth, target: Target, destination: str, cluster: str) -> Endpoint:
+def _remote_endpoint(
+    row: InstanceHealth, target: Target, destination: str, cluster: str, uses_failing: bool = False
+) -> Endpoint:
     """Return an endpoint at its WAN address. It has no zone, because zones belong to one cluster."""
-    return msgspec.structs.replace(
-        endpoint_of(translate_instance(row), target, destination), cluster=cluster, zone=""
-    )
+    endpoint = endpoint_of(translate_instance(row), target, destination, uses_failing=uses_failing)
+    return msgspec.structs.replace(endpoint, cluster=cluster, zone="")
 
 
 def remote_endpoints(rows: Iterable[InstanceHealth], target: Target) -> list[tuple[InstanceHealth, Endpoint]]:
@@ -78,11 +79,11 @@ def remote_endpoints(rows: Iterable[InstanceHealth], target: Target) -> list[tup
     return [(row, _remote_endpoint(row, target, target.service, target.cluster)) for row in matching]
 
 
-def endpoints_in(view: View, target: Target = ALL_INSTANCES) -> tuple[Endpoint, ...]:
+def endpoints_in(view: View, target: Target = ALL_INSTANCES, *, uses_failing: bool = False) -> tuple[Endpoint, ...]:
     """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
-        ("endpoints", target.subset_filter, target.any_element, target.only_passing, target.port),
-        lambda: tuple(map(_endpoint, sorted(_instances(view, target), key=_sort_key))),
+        ("endpoints", target.subset_filter, target.any_element, target.only_passing, target.port, uses_failing),
+        lambda: tuple(map(_endpoint, sorted(_instances(view, target, uses_failing), key=_sort_key))),
     )
 
 

@@ -11,15 +11,16 @@ from typing import Any
 
 import msgspec
 
+from node.backend.selection.eligibility import Eligibility, eligibility
 from raftstate.entries import BadEntry, exposed_by
 from raftstate.model.proxy.expose import ExposedPath
 from raftstate.model.proxy.plan import Plan, RouterNode, Target
 from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.proxy.settings import normalize_config
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
-from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, InstanceHealth
+from raftstate.model.rows.catalog import WARNING, InstanceHealth
 from raftstate.model.rows.intention import ENFORCE, MODE_KEY, MODES
-from raftstate.model.values.filter import BadFilter, compile_filter
+from raftstate.model.values.filter import compile_filter
 from raftstate.model.values.name_case import name_key
 
 _LIMITS = {
@@ -151,25 +152,22 @@ def upstream_protocol(config: Mapping[str, Any], registered_protocol: str, plan:
     )
 
 
-def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:
+def endpoint_of(
+    row: InstanceHealth, target: Target | None = None, destination: str = "", *, uses_failing: bool = False
+) -> Endpoint:
     """Convert an instance to an endpoint for a sidecar.
 
-    ``destination`` is the service being called, which may be behind a terminating gateway. Raises
-    :class:`raftstate.model.values.filter.BadFilter` for a subset behind a gateway.
+    ``destination`` is the service being called, which may be behind a terminating gateway. ``uses_failing``: see
+    `eligibility`.
     """
     service = row.service
     proxy = row.service.proxy
-    status = row.status()
-    own_name = proxy.destination_service_name if proxy is not None else service.service
-    is_gateway = bool(destination) and own_name != destination and name_key(own_name) != name_key(destination)
+    rating = eligibility(row, only_passing=target is not None and target.only_passing, uses_failing=uses_failing)
+    own_name = _own_name(row)
+    is_gateway = is_gateway_to(row, destination)
     port_name = target.port if target is not None else msgspec.UNSET
     if row.target_ports:
-        is_gateway = False
         port_name = row.target_ports.get(port_name or "") or msgspec.UNSET
-    if is_gateway and target is not None and target.subset_filter:
-        raise BadFilter(
-            f"the terminating gateway {own_name} does not support subsets; register each subset as a separate service"
-        )
     return Endpoint(
         node=service.node,
         address=row.dial_address(),
@@ -177,22 +175,42 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
         service=destination if is_gateway else own_name,
         gateway=own_name if is_gateway else "",
         service_id=proxy.destination_service_id if proxy is not None else service.id,
-        weight=service.weights.warning if status == WARNING else service.weights.passing,
+        weight=service.weights.warning if row.status() == WARNING else service.weights.passing,
         zone=service.locality.get("Zone", "") or row.node.meta.get("zone", ""),
-        healthy=status == PASSING if target is not None and target.only_passing else status != CRITICAL,
+        healthy=rating is Eligibility.HEALTHY,
         meta=service.meta,
-        maintenance=(status == CRITICAL and row.in_maintenance()) or msgspec.UNSET,
+        maintenance=rating is Eligibility.NEVER or msgspec.UNSET,
         ports=proxy.local_service_ports if proxy is not None else msgspec.UNSET,
         port_name=port_name,
     )
 
 
+def _own_name(row: InstanceHealth) -> str:
+    proxy = row.service.proxy
+    return proxy.destination_service_name if proxy is not None else row.service.service
+
+
+def is_gateway_to(row: InstanceHealth, destination: str) -> bool:
+    """Whether a row that is listed for a service is its terminating gateway, and not one of its instances."""
+    own_name = _own_name(row)
+    if row.target_ports or destination in ("", own_name):
+        return False
+    return name_key(own_name) != name_key(destination)
+
+
 def selector(target: Target) -> Callable[[InstanceHealth], bool]:
-    """Return a predicate for a target's instances. Raises :class:`raftstate.model.values.filter.BadFilter`."""
+    """Return a predicate for a target's instances. A filter selects no terminating gateway, which has no subsets.
+
+    This function and the predicate raise :class:`raftstate.model.values.filter.BadFilter`.
+    """
     if not target.subset_filter:
         return lambda row: _may_serve(row, target)
     predicate = compile_filter(target.subset_filter, any_element=bool(target.any_element))
-    return lambda row: _may_serve(row, target) and bool(predicate(msgspec.to_builtins(row)))
+    return lambda row: (
+        _may_serve(row, target)
+        and not is_gateway_to(row, target.service)
+        and bool(predicate(msgspec.to_builtins(row)))
+    )
 
 
 def _may_serve(row: InstanceHealth, target: Target) -> bool:
@@ -222,5 +240,5 @@ def endpoints_of(
     """
     destination = destination or (target.service if target is not None else "")
     matches = selector(target) if target is not None else None
-    pairs = [(endpoint_of(row, target, destination), row) for row in rows]  # raises for a subset behind a gateway
-    return tuple(sorted([item for item, row in pairs if matches is None or matches(row)], key=endpoint_sort_key))
+    endpoints = (endpoint_of(row, target, destination) for row in filter(matches, rows))
+    return tuple(sorted(endpoints, key=endpoint_sort_key))

@@ -39,6 +39,8 @@ CLUSTER = "@cluster"
 """The parameter that selects a linked cluster. It is not passed to the query."""
 REMOTE_WAIT_S = 1.0
 """How long a view of a linked cluster may delay its readers. After that it is empty until its rows arrive."""
+OUTDATED_AFTER_S = 10.0
+"""After this long without a leader, which is longer than an election takes, a health status may be stale."""
 T = TypeVar("T")
 
 
@@ -57,6 +59,9 @@ class View(Observable):
         """Whether the view is empty only because a linked cluster cannot be read."""
         self.is_link_down = False
         """See ``ViewEvent.is_link_down``."""
+        self.is_outdated = False
+        """Whether a linked cluster has been unreachable or without a leader for `OUTDATED_AFTER_S`."""
+        self._outdated_timer: asyncio.TimerHandle | None = None
         self.rows: Rows = {}
         self.index = 0
         """The highest index seen in the cluster's current incarnation."""
@@ -186,6 +191,20 @@ class View(Observable):
         if changed:
             self.notify()
 
+    def follow_leader(self, *, has_leader: bool) -> None:
+        """Record whether the rows of a linked cluster are known to come from a cluster with a leader."""
+        if has_leader and self._outdated_timer is not None:
+            self._outdated_timer.cancel()
+            self._outdated_timer = None
+            self._set_outdated(False)
+        elif not has_leader and self._outdated_timer is None:
+            self._outdated_timer = asyncio.get_running_loop().call_later(OUTDATED_AFTER_S, self._set_outdated, True)
+
+    def _set_outdated(self, is_outdated: bool) -> None:
+        if is_outdated != self.is_outdated:
+            self.is_outdated = is_outdated
+            self.notify()
+
 
 def _typed(row: Any, kind: type[T]) -> T:
     return row if type(row) is kind else msgspec.convert(row, kind, from_attributes=False)
@@ -306,6 +325,7 @@ class Views:
                                 view.connected = True
                                 view.error = ""
                                 view.apply(event)
+                                view.follow_leader(has_leader=event.has_leader)
                                 record_success()
                                 if had_error:
                                     view.notify()
@@ -317,6 +337,7 @@ class Views:
                     if str(error) != view.error:
                         log.warning("view %s %s: %s; retrying", view.name, params, error)
                     is_unlinked = isinstance(error, NoPath) and error.reason == NoPath.UNKNOWN
+                    view.follow_leader(has_leader=False)
                     view.fail(str(error), keep_rows=not is_unlinked, is_link_down=isinstance(error, NoPath))
                 finally:
                     view.connected = False

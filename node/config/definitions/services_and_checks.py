@@ -20,6 +20,7 @@ from raftstate.model.rows.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,
     KIND_MESH_GATEWAY,
+    LISTENING_CHECK,
     SIDECAR_SUFFIX,
     STATUSES,
     Check,
@@ -360,7 +361,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
     if not checks:
         checks = (
             CheckDefinition(
-                name="Connect Sidecar Listening",
+                name=LISTENING_CHECK,
                 tcp=_listener_address(proxy, address, port, node_address),
                 interval=10.0,
             ),

@@ -326,6 +326,7 @@ class RemoteBackend:
         rows: Rows | None = None
         version = 0
         is_down = False
+        has_leader = True
         with watch.reading():
             while True:
                 await watch.changed(version)
@@ -333,12 +334,13 @@ class RemoteBackend:
                 result = watch.result()
                 before = rows
                 rows = rows_of(name, result.raw)
-                was_down = is_down
+                link_before = is_down, has_leader
                 is_down = watch.is_link_down and spec.follows_link
+                has_leader = result.known_leader or not spec.follows_link
                 if before is None:
-                    yield ViewEvent(result.index, True, rows, is_link_down=is_down)
-                elif any(changes := difference(before, rows)) or is_down != was_down:
-                    yield ViewEvent(result.index, False, *changes, is_link_down=is_down)
+                    yield ViewEvent(result.index, True, rows, is_link_down=is_down, has_leader=has_leader)
+                elif any(changes := difference(before, rows)) or (is_down, has_leader) != link_before:
+                    yield ViewEvent(result.index, False, *changes, is_link_down=is_down, has_leader=has_leader)
 
 
 class PeerBackend(RemoteBackend):

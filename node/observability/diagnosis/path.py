@@ -73,6 +73,10 @@ class Path(Wire, frozen=True):
     """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
     route_error: str = ""
     """Why the configuration entries produce no route for the calls."""
+    empty_subsets: dict[str, Finding] = {}
+    """By `Target.description`: why a subset's filter selects none of its service's instances."""
+    uses_failing: bool = False
+    """Whether the caller sets ``panic_threshold``, so that it also calls instances that fail a check."""
     routed_to: tuple[str, ...] = ()
     """The services that the calls are routed to; empty if they all go to the destination."""
     routed_by: str = ""

@@ -82,6 +82,10 @@ class Routing:
         local = (item for item in items if not any(map(item.get, ("Peer", "Datacenter", "Datacenters"))))
         return {*self.remote_targets(service), *(item.get("Service", service) for item in local)} if items else set()
 
+    def has_subsets(self, service: str) -> bool:
+        """Whether a service's resolver defines subsets."""
+        return bool(self._resolver(service).get("Subsets"))
+
     def _resolver(self, service: str) -> Mapping[str, Any]:
         return self._entries.get((SERVICE_RESOLVER.name, service), {})
 

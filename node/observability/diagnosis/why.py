@@ -52,7 +52,7 @@ class Answer:
     other_failure: str = ""
     """If nothing does: other calls between the two services that keep failing."""
     remarks: Sequence[str] = ()
-    """What no probe shows: dropped UDP datagrams, and unreliable processes, misleading names and injected faults."""
+    """What no probe shows, such as dropped UDP datagrams, misleading names, injected faults and empty subsets."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
@@ -68,6 +68,7 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
     keys = set(map(name_key, services))
     for rule in (other_spellings, instance_ids):
         found += (item for item in rule(diagnosis.evidence) if name_key(item.subject.service) in keys)
+    found += path.empty_subsets.values()  # a failover may hide them
     answer = _explain(diagnosis, _with_reports(diagnosis, path))
     if answer.reason.cause != NOTHING:  # otherwise its text names them
         found += (item for item in request_tests(diagnosis.evidence) if item.subject.service in path.called_services)

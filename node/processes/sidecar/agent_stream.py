@@ -89,4 +89,4 @@ async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | N
         return ProbeResult(CRITICAL, "the sidecar runs only HTTP, gRPC, H2PING, TCP and UDP checks")
     SOCKET_FACTORY.set(namespace.new_socket if namespace is not None else socket.socket)
     result = await run_probe(probe, definition)
-    return ProbeResult(result.status, result.output)
+    return ProbeResult(result.status, result.output, address=app_address if result.is_refused else "")

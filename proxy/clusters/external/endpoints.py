@@ -15,9 +15,7 @@ from raftstate.model.proxy.sidecar import Endpoint, Key, key_of
 from raftstate.model.rows.dns_name import SERVICE, VIRTUAL, parse_in_any_domain
 from raftstate.model.values.address import host_port, is_ip
 
-NO_ENDPOINTS = (
-    "it has no instance in the catalog that is out of maintenance, and no Destination in its service-defaults"
-)
+NO_ENDPOINTS = "it has no healthy instance in the catalog, and no Destination in its service-defaults"
 SELECTED_MAX = 1000
 """How many of the hosts that callers have selected are remembered, with their addresses and pooled connections."""
 _NEVER_EJECT = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)

@@ -33,6 +33,9 @@ class DownReason(StrEnum):
     """It may not open its stream again, but keeps its last configuration."""
     FINISHED = "finished"
     """The command that it wraps has exited with 0."""
+    PENDING = "pending"
+    """In its alias check: no check of its app has failed, but the app has yet to listen or to report. See
+    `raftstate.model.rows.catalog.is_pending`."""
 
 
 class SidecarFacts(Wire, frozen=True, omit_defaults=True):

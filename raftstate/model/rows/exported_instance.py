@@ -11,7 +11,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.model.rows.catalog import CRITICAL, STATUSES, Check, InstanceHealth, ServiceProxy, Weights
+from raftstate.model.rows.catalog import (
+    CRITICAL,
+    PENDING_DEFINITION,
+    STATUSES,
+    Check,
+    InstanceHealth,
+    ServiceProxy,
+    Weights,
+    is_pending,
+)
 from raftstate.model.rows.mesh_gateway import MeshGateway
 from raftstate.model.rows.ports import ports_problem
 from raftstate.model.rows.registration_limits import TAGS_BYTES_MAX, on_one_line
@@ -50,6 +59,7 @@ def exported_instance(row: InstanceHealth) -> InstanceHealth:
             service_name=check.service_name,
             service_tags=check.service_tags,
             type=check.type,
+            definition=PENDING_DEFINITION if is_pending(check) else {},
         )
         for check in row.checks
     )

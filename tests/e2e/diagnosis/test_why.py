@@ -102,6 +102,14 @@ async def _with_both_sidecars(stand: Stand) -> None:
     empty = {"Subsets": dict.fromkeys(subsets, subsets["v2"]), "Failover": {"v1": {"ServiceSubset": "v2"}}}
     await put("/v1/config", resolver | empty)
     await stand.expect("route", "routed to subset v1 of api, which has no instances", "web", "api")
+    broken = {"Subsets": subsets | {"v1": {"Filter": "Service.Port == http"}}}
+    await put("/v1/config", resolver | broken)
+    await stand.expect("route", "its filter 'Service.Port == http' cannot be applied", "web", "api")
+    hidden = {"Subsets": broken["Subsets"] | {"v2": subsets["v1"]}, "Failover": {"v1": {"ServiceSubset": "v2"}}}
+    await put("/v1/config", resolver | hidden)
+    await stand.expect("nothing", "1 of 1 instances were probed", "web", "api")
+    why = await stand.node.get("/v1/mesh/why?source=web&destination=api")
+    assert "its filter 'Service.Port == http' cannot be applied" in str(why["Troubles"])
     await put("/v1/config", resolver)
 
 

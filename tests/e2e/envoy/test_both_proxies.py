@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from raftstate.model.rows.catalog import SERF_HEALTH, STREAM_CHECK
 from tests.support.envoy.scenarios import (
     PROXIES,
     SUBSETS,
@@ -167,7 +168,120 @@ def edited_headers(reply: Reply) -> object:
     return *sent, reply.headers.get("x-served"), reply.headers.get("content-type")
 
 
+def app_check(status: str) -> Step:
+    """Give the upstream's first instance a check. Without a status, it has not reported yet."""
+
+    def step(run: Run) -> None:
+        check = {"CheckID": "state", "Name": "state", "ServiceID": f"{run.upstream}-1", "TTL": "1h", "Status": status}
+        put("/v1/agent/check/register", check, undo="/v1/agent/check/deregister/state")(run)
+
+    return step
+
+
+def moved(check: dict[str, str], **fields: Any) -> Step:
+    """List the upstream's first instance only on a node of its own, which has this check."""
+
+    def step(run: Run) -> None:
+        instance = f"{run.upstream}-1"
+        rows = run.api.get(f"/v1/health/connect/{run.upstream}").json()
+        sidecar = next(row["Service"] for row in rows if row["Service"]["ID"] == f"{instance}-sidecar-proxy")
+        copy = {name: sidecar[name] for name in ("ID", "Service", "Kind", "Port", "Proxy")}
+        node = {"Node": "moved", "Address": "localhost"}
+        own = {"ServiceID": sidecar["ID"]} if check.get("Name") == STREAM_CHECK else {}
+        body = {**node, "Service": copy | fields, "Check": {"Name": "check", "Status": "critical"} | check | own}
+        put("/v1/catalog/register", body, undo="/v1/catalog/deregister", undo_body=node)(run)
+        maintenance(instance)(run)
+
+    return step
+
+
+HEALTHY, LAST_RESORT, NEVER = "healthy", "last resort", "never"
+STATES: dict[str, tuple[Step, str]] = {
+    "passes": (app_check("passing"), HEALTHY),
+    "warns": (app_check("warning"), HEALTHY),
+    "warns with weight 0": (moved({"Status": "warning"}, Weights={"Passing": 1, "Warning": 0}), NEVER),
+    "fails its check": (app_check("critical"), NEVER),
+    "has not passed its TTL check yet": (app_check(""), NEVER),
+    "is on a node that fails a check": (moved({"CheckID": "disk"}), NEVER),
+    "is in maintenance": (lambda run: maintenance(f"{run.upstream}-1")(run), NEVER),
+    "has a silent agent": (moved({"CheckID": SERF_HEALTH}), LAST_RESORT),
+    "has a sidecar that has not connected": (moved({"Name": STREAM_CHECK}), LAST_RESORT),
+}
+"""The states of an instance: the step that causes each, and when the instance then gets calls."""
+
+
+def beside_and_alone(service: str, state: Step, gets_calls: str) -> tuple[str, list[Step]]:
+    """Return the scenario of the first of two instances in a state: beside the healthy second one, then alone."""
+    first, second = f"{service}-1 /", f"{service}-2 /"
+    beside = expect("GET /", second)
+    if gets_calls == HEALTHY:
+        beside = expect("GET /", first, second)
+        if service == "far":  # the gateway picks an instance for each of Envoy's pooled connections
+            beside = differs(lictor=beside, envoy=FAR_RESPONDS)
+    alone = expect("GET /", 503 if gets_calls == NEVER else first)
+    return service, [state, beside, maintenance(f"{service}-2"), alone]
+
+
+def external_instances(*statuses: str) -> Step:
+    """Register an instance of ``legacy`` for each status, behind the terminating gateway."""
+
+    def step(run: Run) -> None:
+        for number, status in enumerate(statuses, 1):
+            id = f"legacy-{number}"
+            node = {"Node": id, "Address": "127.0.0.1"}
+            service = {"ID": id, "Service": "legacy", "Port": run.mesh.app(id)}
+            body = {**node, "Service": service, "Check": {"Name": "up", "ServiceID": id, "Status": status}}
+            put("/v1/catalog/register", body, undo="/v1/catalog/deregister", undo_body=node)(run)
+
+    return step
+
+
+def only_lictor(step: Step) -> Step:
+    return differs(lictor=step, envoy=expect("GET /", 503, calls=3))
+
+
 SCENARIOS: dict[str, tuple[str, list[Step]]] = {
+    **{f"an instance {name}": beside_and_alone("blue", *state) for name, state in STATES.items()},
+    **{f"a peer's instance {name}": beside_and_alone("far", *state) for name, state in STATES.items()},
+    "a peer's instance fails while a connection to it is pooled": (
+        "far",
+        [
+            maintenance("far-2"),
+            expect("GET /", "far-1 /"),
+            maintenance("far-2", enable=False),
+            app_check("critical"),
+            expect("GET /", "far-2 /"),
+        ],
+    ),
+    "an external instance fails its check": (
+        "legacy",
+        [
+            external_instances("critical", "passing"),
+            only_lictor(expect("GET /", "legacy-2 /")),
+            external_instances("critical", "critical"),
+            only_lictor(expect("GET /", 503)),
+        ],
+    ),
+    "an unusable subset": (
+        "blue",
+        [
+            write("service-resolver", Subsets=SUBSETS | {"bad": {"Filter": "Service.Tags == canary"}}),
+            write("service-splitter", Splits=[{"ServiceSubset": name, "Weight": 50} for name in ("v1", "bad")]),
+            expect("GET /", "blue-1 /", 503),
+        ],
+    ),
+    "failover from an unusable subset": (
+        "blue",
+        [
+            write(
+                "service-resolver",
+                Subsets=SUBSETS | {"bad": {"Filter": "Service.Port == http"}},
+                DefaultSubset="bad",
+                Failover={"bad": {"ServiceSubset": "v2"}},
+            ),
+            expect("GET /", "blue-2 /"),
+        ],
+    ),
     # The proxy as the destination, called by both kinds.
     "L4 intentions": ("tcp-{proxy}", [connections_follow_intentions]),
     "revocation": ("tcp-{proxy}", [connections_end_with_a_revocation]),
@@ -341,8 +455,10 @@ SCENARIOS: dict[str, tuple[str, list[Step]]] = {
         ],
     ),
     "panic routing": (
-        "green",
+        "panic",
         [
+            write("service-resolver", Redirect={"Service": "green"}),
+            expect("GET /", "green-1 /"),
             maintenance("green-1"),
             expect("GET /", 503),
             GREEN_FAILS,

@@ -7,14 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftstate.entries.consul_meanings import NOT_CRITICAL
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.promises import wait_until
 from tests.support.proxy_comparison import faults
 from tests.support.proxy_comparison.compare import Comparison
 from tests.support.proxy_comparison.faults import CALLS_TO_LEAVE, Story
 from tests.support.proxy_comparison.mesh import PAIRINGS, PairedMesh, paired_mesh
-from tests.support.proxy_comparison.scenario import EVERY, INSTANCES, Entry, Scenario, resolver
+from tests.support.proxy_comparison.scenario import INSTANCES, Entry, Scenario, resolver
 from tests.support.proxy_comparison.wire import Request
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
@@ -113,8 +112,8 @@ def test_both_proxies_normalize_paths_alike(mesh: PairedMesh) -> None:
         assert outcomes[0] == outcomes[1], request
 
 
-def test_the_suggested_filter_keeps_calls_from_critical_instances(mesh: PairedMesh) -> None:
-    entries = [HTTP, resolver("api", Subsets={EVERY: {"Filter": NOT_CRITICAL}}), denying()]
+def test_critical_instances_get_no_calls(mesh: PairedMesh) -> None:
+    entries = [HTTP, resolver("api"), denying()]
     for state, status in ("critical", 503), ("passing", 200):
         mesh.configure(entries, dict.fromkeys(INSTANCES, state), "http")
         wait_until(lambda: [mesh.call(pairing, get()).status for pairing in PAIRINGS], equals=[status] * 4)

@@ -144,10 +144,10 @@ def _start_backends(mesh: Mesh) -> None:
         {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
         *({"Kind": "service-defaults", "Name": f"tcp-{name}", "Protocol": "tcp"} for name in (*PROXIES, "named")),
         {"Kind": "service-defaults", "Name": "external", "Destination": destination},
-        {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "external"}]},
+        {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "external"}, {"Name": "legacy"}]},
         {"Kind": "service-resolver", "Name": "blue", "Subsets": SUBSETS},
         {"Kind": "service-intentions", "Name": "*", "Sources": [{"Name": "*", "Action": "deny"}]},
-        *map(_allow_callers, ("blue", "green", "named", "tcp-named", "external")),
+        *map(_allow_callers, ("blue", "green", "named", "tcp-named", "external", "legacy")),
     ):
         mesh.api.put("/v1/config", entry)
     on_loopback = {"Config": {"bind_address": "127.0.0.1"}}
@@ -162,7 +162,7 @@ def _start_backends(mesh: Mesh) -> None:
 
 @contextmanager
 def scenario_mesh(directory: Path, upstreams: set[str]) -> Iterator[Mesh]:
-    """Run the mesh. Both callers get these upstreams; ``far`` is the peer's service."""
+    """Run the mesh. Both callers get these upstreams; ``far`` is the peer's, and ``panic`` has a threshold."""
     with ExitStack() as stack:
         (directory / "eu").mkdir()
         agents = (stack.enter_context(dev_agent(path)) for path in (directory, directory / "eu"))
@@ -177,7 +177,8 @@ def scenario_mesh(directory: Path, upstreams: set[str]) -> Iterator[Mesh]:
             for name in sorted(upstreams):
                 (port,) = (mesh.ports[proxy, name],) = free_ports(1)
                 peer = {"DestinationPeer": "eu"} if name == "far" else {}
-                rows.append({"DestinationName": name, "LocalBindPort": port, **peer})
+                config = {"panic_threshold": 0.5} if name == "panic" else {}
+                rows.append({"DestinationName": name, "LocalBindPort": port, "Config": config, **peer})
             sidecar = {"Upstreams": rows, "MeshGateway": {"Mode": "remote"}}
             mesh.instance(f"from-{proxy}-1", 0, proxy=proxy, sidecar=sidecar)
         mesh.wait_until_ready()
@@ -192,6 +193,11 @@ class Run:
     proxy: str
     upstream: str
     undo: ExitStack
+
+    @property
+    def api(self) -> Api:
+        """The API of the upstream's cluster."""
+        return self.mesh.peer_api if self.upstream == "far" else self.mesh.api
 
     def address(self, caller: str = "") -> str:
         return f"127.0.0.1:{self.mesh.ports[caller or self.proxy, self.upstream]}"
@@ -231,12 +237,12 @@ def write(kind: str, name: str = "", *, in_peer: bool = False, **fields: Any) ->
 
 
 def put(path: str, body: Any = None, *, undo: str = "", undo_body: Any = None) -> Step:
-    """Change something through the API."""
+    """Change something through the API of the cluster that has the scenario's upstream."""
 
     def step(run: Run) -> None:
-        run.mesh.api.put(path, body)
+        run.api.put(path, body)
         if undo:
-            run.undo.callback(run.mesh.api.put, undo, undo_body)
+            run.undo.callback(run.api.put, undo, undo_body)
 
     return step
 

@@ -48,6 +48,8 @@ def answers(model: Model, request: Request, pairing: Pairing, reading: Reading =
 
 
 def _at_envoy(model: Model, request: Request, reading: Reading, number: int, usual: Fate) -> Answer:
+    if not usual.instance:
+        return Answer(usual, usual)
     if request.values("trace_id") and model.matches_on_headers(usual.instance[:3]):
         return Answer(usual, usual._replace(status=400), (Difference.UNDERSCORES,))
     fate = usual

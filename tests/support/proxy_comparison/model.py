@@ -26,10 +26,11 @@ class Fate(NamedTuple):
     """One way that a request may go."""
 
     instance: str
+    """Empty if the caller's proxy has no instance to call."""
     request: Request
     """As the instance gets it, if it is allowed."""
     status: int
-    """With which the destination's sidecar rejects it; 0 if it is allowed."""
+    """With which a sidecar rejects it; 0 if it is allowed."""
 
     @property
     def is_allowed(self) -> bool:
@@ -64,8 +65,10 @@ class Model:
         routed = _edited(_rewritten(request, match, destination), destination)
         fates = []
         for place, split_request in self._splits({"Service": request.upstream} | destination, routed, ()):
-            for instance in self._instances(place):
-                fates.append(self._fate(instance, split_request, reading))
+            instances = self._instances(place)
+            fates += [self._fate(instance, split_request, reading) for instance in instances]
+            if not instances:
+                fates.append(Fate("", split_request, 503))
         return fates
 
     def _fate(self, instance: str, request: Request, reading: Reading) -> Fate:
@@ -140,11 +143,10 @@ class Model:
         return resolver, place.get("ServiceSubset", resolver["DefaultSubset"])
 
     def _instances(self, place: Entry) -> list[str]:
-        """Return the healthy instances of the first target that has any, or else all of the first that has any."""
+        """Return the healthy instances of the first target that has any."""
         resolver, subset = self._target(place)
         rules = resolver.get("Failover", {})
         failover = rules.get(subset) or rules.get("*") or {"Targets": []}
-        last_resort: list[str] = []
         # A failover to the same service keeps the subset, and so adds nothing.
         others = [item for item in failover.get("Targets", [failover]) if item != {"Service": resolver["Name"]}]
         for entry, name in map(self._target, (place, *others)):
@@ -152,8 +154,7 @@ class Model:
             usable = ("passing",) if entry["Subsets"][name].get("OnlyPassing") else ("passing", "warning")
             if healthy := [item for item in members if self.health[item] in usable]:
                 return healthy
-            last_resort = last_resort or members
-        return last_resort
+        return []
 
 
 def is_unusual(request: Request) -> bool:

@@ -164,12 +164,17 @@ NO_INSTANCE_REACHED = Code(
     "calls from {callers} cannot reach any instance of {service}: {reason}",
     cases=_STATED, explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
 )
+SUBSET_NOT_REACHED = Code(
+    "subset-not-reached", "unclear", STOPPED,
+    "calls from {callers} to a subset of {service} fail: {reason}",
+    cases=_STATED, explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
+)
 DIALED_INSTANCE_DOWN = Code(
     "dialed-instance-down", "sidecar", DEGRADED,
     "calls from {callers} to one instance of {service} fail: {reason}",
     _STATED[Case.DIALED_INSTANCE], explained_by=_NO_INSTANCE,
 )
-_REJECTIONS = [CALLS_NOT_ACCEPTED, DIALED_INSTANCE_DOWN, NO_INSTANCE_REACHED, CIRCUIT_BREAKER]
+_REJECTIONS = [CALLS_NOT_ACCEPTED, DIALED_INSTANCE_DOWN, NO_INSTANCE_REACHED, SUBSET_NOT_REACHED, CIRCUIT_BREAKER]
 
 TIMEOUT = Code(
     "timeout-exceeded", "timeout", STOPPED,

@@ -20,7 +20,7 @@ from node.observability.diagnosis.catalog.instances import (
     POD_CANNOT_JOIN,
     WRONG_ADDRESS,
 )
-from node.observability.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, Code
+from node.observability.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, WARNING, Code
 
 LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
 _CHAIN = "lictor config chain {chain!q}"
@@ -90,6 +90,15 @@ CHAIN_INVALID = Code(
 TARGET_EMPTY = Code(
     "target-empty", "route", STOPPED, "{routed}, which has no instances", _CHAIN,
     {Case.SUBSET: "check that the Filter of subset {subset} matches an instance's Meta, Tags or health: " + _CHAIN},
+)
+_CORRECT_SUBSET = "correct the subset: lictor config read -kind service-resolver -name {service!q}"
+SUBSET_UNUSABLE = Code(
+    "subset-unusable", "route", STOPPED,
+    "{target} has no instances, because its filter {filter} cannot be applied: {error}", _CORRECT_SUBSET,
+)
+SUBSET_UNMATCHED = Code(
+    "subset-unmatched", "route", WARNING,
+    "the filter {filter} of {target} matches no instance", "start such an instance, or " + _CORRECT_SUBSET,
 )
 ROUTED_ELSEWHERE = Code(
     "routed-elsewhere", "route", STOPPED,

@@ -16,6 +16,7 @@ from node.errors import NodeError
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.collector import Collector
+from node.observability.diagnosis.collector.targets import quoted_filter, with_exclusion
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.instances import NOT_REGISTERED, InstanceStatus
 from raftstate.entries.kinds.exported_services import EXPORTED_SERVICES, NAME
@@ -108,17 +109,20 @@ async def remote_callees(collector: Collector, target: Target) -> RemoteCallees:
     try:
         matching = remote_endpoints(rows, target)
     except BadFilter as error:
-        return RemoteCallees(gap=codes.REMOTE_SUBSET_INVALID(target=name, error=error))
+        text = f"its filter {quoted_filter(target)} cannot be applied: {error}"
+        return RemoteCallees(gap=codes.REMOTE_SUBSET_INVALID(target=name, error=text))
     for row, endpoint in matching:
         node = qualified_name(endpoint.node, cluster)
         failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
         status = InstanceStatus(endpoint.service_id, node, cluster=cluster, service=target.service)
-        if not endpoint.in_service:
+        if row.in_maintenance():
             status = replace(
                 status, maintenance_check=next(check for check in row.checks if check.status == CRITICAL)
             )
         detail = ": its sidecar is not running, or not connected to its agent" if failing == STREAM_CHECK else ""
-        callees.statuses.append(replace(status, check_error=f"{failing!r}{detail}") if failing else status)
+        if failing:
+            status = replace(status, check_error=f"{failing!r}{detail}", failing_check_name=failing)
+        callees.statuses.append(with_exclusion(status, row, target))
         callees.endpoints[node, endpoint.service_id] = endpoint
     if not callees.statuses:
         case = Case.PEER if peer_of(cluster) else Case.USUAL

@@ -217,9 +217,9 @@ def starting_applications(evidence: Evidence) -> Iterator[Finding]:
 def _impact(finding: Finding, instance: InstanceStatus, down: Sequence[InstanceStatus], *, has_port: bool) -> str:
     """Describe what it means for a service that all of its instances are down. The finding is about ``instance``."""
     service = finding.subject.service
-    is_last_resort = finding.cause == "unhealthy" and not instance.unready_reason
-    if is_last_resort or instance.keeps_serving:
-        return f"no instance of {service} is healthy"  # sidecars still call them
+    fails_check = finding.cause == "unhealthy" and not instance.unready_reason
+    if fails_check or instance.keeps_serving:
+        return f"no instance of {service} is healthy"  # a caller may still use them as a last resort
     if finding.cause == "sidecar" and not has_port:
         return f"{service} cannot reach its upstreams"
     nodes = sorted({item.node for item in down if item.agent_error and not item.check_error})

@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from node.agent.checks import manager
 from node.agent.checks.http2 import grpc_result, pack_request
 from node.agent.checks.probes import probe_for
-from node.agent.checks.runner import CheckResult, Thresholds, run_check, run_probe
+from node.agent.checks.runner import CheckResult, CheckRunner, Thresholds, run_probe
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, Node, ServiceInstance
 from raftstate.state import commands
@@ -87,7 +87,7 @@ async def test_tcp_and_udp() -> None:
         assert (await once(CheckDefinition(tcp=address, interval=1))).status == PASSING
     closed = f"127.0.0.1:{closed_port()}"
     assert await once(CheckDefinition(tcp=closed, interval=1)) == CheckResult(
-        CRITICAL, f"{closed}: Connection refused"
+        CRITICAL, f"{closed}: Connection refused", is_refused=True
     )
     missing = CheckDefinition(args=("/no/such/program",), interval=1)
     assert await once(missing) == CheckResult(CRITICAL, "/no/such/program: No such file or directory")
@@ -240,7 +240,7 @@ async def test_runs_never_overlap() -> None:
 
     seen: list[str] = []
     definition = CheckDefinition(tcp="x:1", interval=0.001)
-    task = asyncio.create_task(run_check(definition, probe, lambda status, _: seen.append(status)))
+    task = asyncio.create_task(CheckRunner(definition, probe, lambda status, _: seen.append(status)).run())
     async with asyncio.timeout(10):
         await done.wait()
     task.cancel()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -10,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from node.agent.checks import manager, runner
+from node.agent.checks.runner import CheckResult
 from node.backend.acl.tokens import without_acls
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.definitions.services_and_checks import ServiceDefinition
@@ -52,7 +55,7 @@ async def is_healthy(node: Node) -> bool:
 
 
 def waits(node: Node) -> bool:
-    return node.agent.local.health("api-sidecar-proxy")[0] == "critical"
+    return node.agent.local.checks["service:api-sidecar-proxy:alias"].row.status == "critical"
 
 
 async def test_it_waits_from_its_registration_until_the_app_listens(tmp_path: Path, app: socket.socket) -> None:
@@ -116,3 +119,22 @@ async def test_a_reload_and_an_agent_restart_change_nothing(
             assert waits(node) != has_listened
         async with stream(node, port):
             assert waits(node), "a new process waits again"
+
+
+@pytest.mark.parametrize("cluster_waits", [True, False])
+async def test_a_critical_check_runs_when_the_sidecar_connects_and_when_the_app_listens(
+    tmp_path: Path, app: socket.socket, monkeypatch: pytest.MonkeyPatch, cluster_waits: bool
+) -> None:
+    monkeypatch.setattr(runner, "RETRY_MIN_S", 3600.0)  # so that only these two events start a run
+    port = app.getsockname()[1]
+    results = iter([CheckResult("critical", "first"), CheckResult("critical", "second"), CheckResult("passing", "")])
+    monkeypatch.setattr(manager, "probe_for", lambda *_, **__: lambda: asyncio.sleep(0, next(results)))
+    async with new_cluster(tmp_path) as node:
+        await choose(node, waits=cluster_waits)
+        check = {"CheckID": "up", "ServiceID": "api", "Name": "up", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
+        await node.put("/v1/agent/check/register", check)
+        await eventually(lambda: node.agent.local.checks["up"].row.output, equals="first")
+        async with stream(node, port):
+            await eventually(lambda: node.agent.local.checks["up"].row.output, equals="second")
+            app.listen()
+            await eventually(lambda: is_healthy(node))

@@ -10,7 +10,7 @@ import pytest
 
 from node.agent.proxy_config.mesh_gateway import _routes_of
 from node.agent.proxy_config.terminating_gateway import external_endpoints_of
-from node.api.envoy.snapshot import without_maintenance
+from node.api.envoy.snapshot import only_in_service
 from node.backend.selection.proxy_settings import endpoints_of
 from node.backend.state_reads.live_views import View
 from proxy.clusters.balancer import Balancer
@@ -25,7 +25,7 @@ from raftstate.state.catalog_queries import health_connect
 from tests.support.api.http_api import serving
 from tests.support.promises import eventually
 
-SERVICE, NODE, FAILING = "_service_maintenance:api", "_node_maintenance", "http"
+SERVICE, NODE, SILENT = "_service_maintenance:api", "_node_maintenance", "serfHealth"
 
 
 def row(port: int, check_id: str = "", notes: str = "") -> InstanceHealth:
@@ -45,19 +45,19 @@ def ports(picker: Balancer | Destination) -> set[int]:
 
 @pytest.mark.parametrize("check_id", [SERVICE, NODE])
 @pytest.mark.parametrize("policy", POLICIES)
-def test_panic_routing_uses_failing_instances_but_none_in_maintenance(check_id: str, policy: str) -> None:
+def test_panic_routing_uses_a_last_resort_but_none_in_maintenance(check_id: str, policy: str) -> None:
     options = BalancerOptions(policy)
     assert ports(balancer(row(1, check_id), options=options)) == set()
-    assert ports(balancer(exported_instance(row(1, check_id)), row(2, FAILING), options=options)) == {2}
+    assert ports(balancer(exported_instance(row(1, check_id)), row(2, SILENT), options=options)) == {2}
 
 
 def test_maintenance_does_not_count_toward_the_panic_threshold() -> None:
-    rows = row(1), row(2), row(3, FAILING), row(4, SERVICE), row(5, SERVICE)
+    rows = row(1), row(2), row(3, SILENT), row(4, SERVICE), row(5, SERVICE)
     assert ports(balancer(*rows, options=BalancerOptions(panic_threshold=0.5))) == {1, 2}
 
 
-def test_a_failing_failover_target_is_used_instead_of_an_instance_in_maintenance() -> None:
-    balancers = balancer(row(1, SERVICE)), balancer(row(2, FAILING))
+def test_a_silent_failover_target_is_used_instead_of_an_instance_in_maintenance() -> None:
+    balancers = balancer(row(1, SERVICE)), balancer(row(2, SILENT))
     assert ports(Destination(balancers, ResolverNode("api"), "api", "api", "")) == {2}
 
 
@@ -84,15 +84,13 @@ async def test_a_sidecars_checks_show_the_maintenance_of_its_app_even_while_that
 
 
 def test_envoy_gets_no_instance_in_maintenance() -> None:
-    endpoints = endpoints_of([row(1, SERVICE), row(2, FAILING)])
-    upstream = without_maintenance(
-        SidecarUpstream("api", "api", "", 0, endpoints=endpoints, targets={"a": endpoints})
-    )
+    endpoints = endpoints_of([row(1, SERVICE), row(2, SILENT)])
+    upstream = only_in_service(SidecarUpstream("api", "api", "", 0, endpoints=endpoints, targets={"a": endpoints}))
     assert upstream.endpoints == upstream.targets["a"] == endpoints[1:]
 
 
 def test_gateways_choose_no_instance_in_maintenance() -> None:
-    rows = row(1, SERVICE), row(2, FAILING)
+    rows = row(1, SERVICE), row(2, SILENT)
     assert [endpoint.port for endpoint in external_endpoints_of(rows, None)] == [2]
     view = View("health.connect", {"service": "api"})
     view.rows = {item.service.id: item for item in rows}
@@ -101,4 +99,4 @@ def test_gateways_choose_no_instance_in_maintenance() -> None:
 
 
 def test_other_endpoints_keep_the_fields_that_older_agents_accept_in_reports() -> None:
-    assert b"Maintenance" not in msgspec.json.encode(endpoints_of([row(1), row(2, FAILING)]))
+    assert b"Maintenance" not in msgspec.json.encode(endpoints_of([row(1), row(2, SILENT)]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import sys
 import threading
 from contextlib import asynccontextmanager
@@ -17,7 +18,7 @@ from node.agent.catalog_rows import node_and_services
 from node.host.files import write_private_together
 from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.catalog import Check
-from raftstate.state.commands import CatalogRegister
+from raftstate.state.commands import CatalogRegister, DeregisterNode
 from tests.support.api.http_api import SigningBackend, TestCa, options, serving
 from tests.support.api.sidecar_stream import open_stream
 from tests.support.consul.agent_files import agent_of
@@ -78,6 +79,58 @@ async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status)
     async with restarted(tmp_path, backend, sidecar_grace_s=1):
         await eventually(lambda: listed(backend), equals=before | {STREAM_CHECK: "critical"})
     await backend.close()
+
+
+async def run_sidecar_once(directory, backend, files, registration=REGISTRATION):
+    await backend.use_root()
+    async with serving(directory, backend=backend) as node:
+        configured = ConfiguredAgent(node.agent, backend, None)
+        await configured.apply(files)
+        stream = await open_stream(node, SIDECAR, registration)
+        await stream.until(lambda known: known.get("Leaf"))
+        stream.response.close()
+        await eventually(lambda: node.agent.local.checks[STREAM_CHECK].row.status, equals="critical")
+        await eventually(lambda: node.agent.sync.pending, equals=0)
+        await configured.close()
+
+
+async def test_after_a_leave_a_sidecar_is_critical_until_it_reconnects(tmp_path, monkeypatch):
+    backend = SigningBackend(TestCa())
+    await run_sidecar_once(tmp_path, backend, FILES)
+    await backend.apply(DeregisterNode("n1"))
+    writes = Mock(wraps=backend.apply)
+    monkeypatch.setattr(backend, "apply", writes)
+    async with restarted(tmp_path, backend, sidecar_grace_s=600) as agent:
+
+        async def status():
+            return (await listed(backend)).get(STREAM_CHECK)
+
+        await eventually(status)
+        written = [check for call in writes.call_args_list for check in getattr(call.args[0], "checks", ())]
+        assert {check.status for check in written if check.check_id == STREAM_CHECK} == {"critical"}
+        agent.streams.health.opened(SIDECAR)
+        await eventually(status, equals="passing")
+    await backend.close()
+
+
+@pytest.mark.parametrize("listens", [True, False])
+async def test_an_exposed_check_does_not_time_out_while_it_waits_for_its_sidecar(tmp_path, listens):
+    with socket.socket() as app:
+        app.bind(("127.0.0.1", 0))
+        if listens:
+            app.listen()
+        check = {"id": "probe", "tcp": f"127.0.0.1:{app.getsockname()[1]}", "interval": "1s", "timeout": "1s"}
+        sidecar = {"sidecar_service": {"proxy": {"expose": {"checks": True}}}}
+        files = agent_of({"service": WEB | {"check": check, "connect": sidecar}}, dev=True)
+        backend = SigningBackend(TestCa())
+        await run_sidecar_once(tmp_path, backend, files)
+        async with restarted(tmp_path, backend, files, sidecar_grace_s=600 if listens else 2.5) as agent:
+            results = Mock(wraps=agent.local.set_result)
+            agent.local.set_result = results
+            first = await eventually(lambda: [call.args for call in results.call_args_list if "probe" in call.args])
+            assert ("Success" if listens else "refused") in first[0][2]
+            assert agent.streams.health.in_grace(SIDECAR) == listens
+        await backend.close()
 
 
 @pytest.mark.parametrize("reconnects", [False, True])

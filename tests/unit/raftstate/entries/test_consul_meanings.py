@@ -8,13 +8,12 @@ import pytest
 
 from cli.commands.apply.route_warnings import changed_meanings
 from node.api.desired_state.rows import Row
-from raftstate.entries.consul_meanings import NOT_CRITICAL, other_meanings
+from raftstate.entries.consul_meanings import other_meanings
 
 INVERTED = {"Name": "x-version", "Exact": "stable", "Invert": True}
 PRESENT = {"Name": "X-Version", "Present": True}
 DENY_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
 ALLOW_ALL = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
-FAILOVER = {"Failover": {"*": {"Service": "standby"}}}
 
 
 def router(rewrite: str = "", **match: Any) -> dict[str, Any]:
@@ -39,19 +38,13 @@ def denying(*headers: Any) -> dict[str, Any]:
             "decode",
             router(QueryParam=[{"Name": "q", "Exact": "a@b"}]),
         ),
-        (
-            "service-resolver",
-            FAILOVER,
-            NOT_CRITICAL,
-            {**FAILOVER, "DefaultSubset": "up", "Subsets": {"up": {"Filter": NOT_CRITICAL}}},
-        ),
     ],
 )
 def test_the_edit_ends_the_warning(kind: str, before: dict[str, Any], advice: str, after: dict[str, Any]) -> None:
-    warning, general = changed_meanings([Row(kind, "api", before)], default_allow=True)
+    (warning,) = changed_meanings([Row(kind, "api", before)], default_allow=True)
     assert warning.startswith(f"{kind} 'api': ")
     assert advice in warning
-    assert changed_meanings([Row(kind, "api", after)], default_allow=True) == [general]
+    assert changed_meanings([Row(kind, "api", after)], default_allow=True) == []
 
 
 def test_unmatched_requests_mean_the_same_if_the_default_is_to_deny() -> None:

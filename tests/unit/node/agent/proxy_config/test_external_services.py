@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from node.agent.proxy_config.older_proxies import without_gateways
 from node.agent.proxy_config.terminating_gateway import service_of
 from node.backend.selection.listed_instances import _instances
@@ -13,7 +11,6 @@ from raftstate.model.proxy.external import ExternalEndpoint, ExternalTls, Gatewa
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.catalog import InstanceHealth, Node, ServiceInstance
-from raftstate.model.values.filter import BadFilter
 
 
 def test_callers_choose_among_a_destinations_hosts_if_they_originate_tls() -> None:
@@ -31,17 +28,15 @@ def test_callers_choose_among_a_destinations_hosts_if_they_originate_tls() -> No
     assert made(5432, "a.example", "b.example", sni="db") == (False, ExternalTls(sni="db"))
 
 
-def test_a_subset_of_an_external_service_is_rejected() -> None:
+def test_a_filter_selects_no_terminating_gateway() -> None:
     gateway = ServiceInstance(node="n", id="egress-1", service="egress", port=8443, meta={"version": "v1"})
     view = View("health.connect", {"service": "db"})
     view.rows = {"egress-1": InstanceHealth(Node("n", "127.0.0.1"), gateway, ())}
     (found,) = _instances(view, Target("db", "db"))
     assert found.endpoint.gateway == "egress"
-    subset = Target("v2.db", "db", filter="Service.Meta.version == v2")
-    with pytest.raises(BadFilter, match="gateway egress does not support subsets"):
-        _instances(view, subset)
-    with pytest.raises(BadFilter, match="gateway egress does not support subsets"):
-        endpoints_of(view.typed(InstanceHealth), subset)  # for `lictor why`
+    subset = Target("v1.db", "db", filter="Service.Meta.version == v1")
+    assert _instances(view, subset) == []
+    assert endpoints_of(view.typed(InstanceHealth), subset) == ()  # for `lictor why`
 
 
 def test_a_sidecar_without_gateway_support_gets_an_error_instead_of_a_route() -> None:

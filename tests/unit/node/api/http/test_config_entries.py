@@ -133,7 +133,7 @@ async def test_the_command_writes_reads_lists_and_deletes(tmp_path: Path, capsys
         file.write_text(json.dumps(RESOLVER))
         code, written, warning = await run("write", str(file))
         assert (code, written) == (0, "Config entry written: service-resolver/web\n")
-        assert warning.startswith("Warning: service-resolver 'web': Failover: calls go to critical instances")
+        assert warning == ""
         code, shown, _ = await run("read", "-kind", "service-resolver", "-name", "web")
         entry = json.loads(shown)
         assert (code, entry["DefaultSubset"]) == (0, "v1")

@@ -270,6 +270,13 @@ def test_an_outage_is_total_only_if_no_call_succeeds(
     assert (one.level, one.text.partition(":")[0]) == (level, text)
 
 
+def test_an_empty_subset_is_no_outage_of_all_instances() -> None:
+    entries = {("service-resolver", "api"): {"Name": "api", "Subsets": {"v2": {"Filter": "Service.Tags == v2"}}}}
+    failed = unavailable("web", "api", 1.0)
+    (one,) = found([failed], [app("api"), sidecar("api")], entries=entries)
+    assert one.text.startswith("calls from web to a subset of api fail")
+
+
 @pytest.mark.parametrize(
     ("has_failover", "age_s", "is_failing"), [(True, 8.0, False), (True, 1.0, True), (False, 8.0, True)]
 )

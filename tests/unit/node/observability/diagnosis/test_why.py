@@ -90,7 +90,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     (
         "unhealthy",
         {"callees": _api(check_error="'http': 503")},
-        "no healthy instance, so calls go to the unhealthy ones: api-1 on n2 is failing",
+        "no healthy instance, so calls fail: api-1 on n2 is failing",
         "health api",
     ),
     (
