@@ -20,6 +20,8 @@ TXN_OPERATIONS_MAX_AT_LEVEL_0 = 64
 """The maximum number of operations in a transaction at level 0."""
 AS_CONSUL_LEVEL = 8
 """Below this level, some catalog writes, transactions and splitters have the outcomes of 0.9.0, not Consul's."""
+KEEPS_REVOCATIONS_LEVEL = 10
+"""Below this level, a restore replaces the revocations with those of the backup."""
 
 
 def level_of(store: Store) -> int:

@@ -10,7 +10,9 @@ import pytest
 
 from cli.main import main
 from node.server.membership.forced_recovery import RECOVERY_FILE, force_members, parse_peers
+from raftstate.state import levels
 from raftstate.state.cluster_settings import stored_settings
+from raftstate.state.commands import KVSet
 from tests.support.nodes.federation import federation
 from tests.support.promises import eventually
 
@@ -113,16 +115,14 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
     said = await operator.restore_newer()
     assert commands_in(said) == [
         f"lictor acl token delete -accessor-id {token}",
-        "lictor identity revoke -service leaked",
         "lictor intentions create -replace -deny -from cron -to api",
         "lictor intentions delete -from early -to api",
     ]
+    assert [row["Value"] for row in await operator.dc.get("/v1/connect/revocations")] == ["batch", "leaked"]
     if how == "restore":  # it may have taken those changes back on purpose
         dropped = said.partition("that an earlier restore has undone")[2]
         assert [
-            name
-            for name in ("batch", "policy/late", "policy/widened", "late => api", "default_")
-            if name not in dropped
+            name for name in ("policy/late", "policy/widened", "late => api", "default_") if name not in dropped
         ] == []
         assert not any(name in dropped for name in ("early", "cron", "leaked"))
     else:
@@ -133,6 +133,15 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
     said = await operator.restore_newer()
     assert commands_in(said) == ["lictor settings set default_intention_policy deny"]
     assert "dropped" not in said
+
+
+async def test_revocations_are_listed_while_the_feature_level_does_not_keep_them(operator):
+    backend = operator.dc.servers[SERVER].core.backend
+    await backend.apply(KVSet(levels.HOLD_KEY, b"3600"))
+    await backend.apply(KVSet(levels.KEY, b"9"))
+    await operator.run("snapshot save", operator.directory / "newer.snap")
+    await operator.run("identity revoke", "-service", "leaked")
+    assert commands_in(await operator.restore_newer()) == ["lictor identity revoke -service leaked"]
 
 
 async def test_a_default_that_denies_again_after_the_recovery_is_listed(operator):

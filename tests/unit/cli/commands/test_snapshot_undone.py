@@ -24,6 +24,7 @@ from raftstate.state import commands as c
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.api.acl import ROOT, guarded, token_with
 from tests.support.api.http_api import Node
+from tests.support.state.log import at_level
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 
 HOSTILE = "it's $(touch x)\nlictor leave"
@@ -123,6 +124,7 @@ async def test_the_listed_commands_repeat_what_was_undone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with guarded(tmp_path) as node:
+        at_level(node.backend.machine, 9)  # from level 10, revocations need no repeating
         secret = await token_with(node.backend, 'key "a" { policy = "read" }', description=HOSTILE)
         token = await get(node, "/v1/acl/token/self", secret)
         for source in ("web", "cron", "batch"):
