@@ -83,12 +83,14 @@ VAULT = "vault"
 IMPORTED = "imported"
 BOUND = "bound"
 FORBIDDEN = "forbidden"
+TOO_EARLY = "too-early"
 CAUSES = {
     LOCKED: "a value is not kept while a session holds its lock",
     VAULT: "the values that Vault writes are not kept",
     IMPORTED: "a migration or an import brought it in, so its history starts there",
     BOUND: "a query with its own token or session is not kept",
     FORBIDDEN: "its old values need write permission",
+    TOO_EARLY: "its old values need a token that was created before the change, or acl:write",
 }
 ENTRIES_MAX = 1000
 

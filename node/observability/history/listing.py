@@ -118,7 +118,7 @@ class _Listing:
         entry.omitted += len(changes) - len(shown)
         for change in shown:
             change.id = record.id
-        entry.changes[:0] = map(self._shown, shown)
+        entry.changes[:0] = [self._shown(change, record.index) for change in shown]
 
     def has_others(self, record: WriteRecord) -> bool:
         """Whether undoing a record would also revert objects that the selector does not match."""
@@ -127,7 +127,7 @@ class _Listing:
 
     def _judge(self, entry: Entry, record: WriteRecord, change: RowChange) -> None:
         obstacle = change.obstacle
-        change.can_undo = not obstacle and not record.canary and self._viewer.may_see_values(change)
+        change.can_undo = not (obstacle or record.canary or self._viewer.hidden_cause(change, record.index))
         entry.can_undo |= change.can_undo
         if obstacle and change.action == h.DELETED:
             entry.lost = entry.lost or h.Obstacle(change.object, obstacle)
@@ -137,11 +137,11 @@ class _Listing:
         change.services = self._viewer.readable_services(change)
         return selects(self._query.selector, change) and self._viewer.may_read(change)
 
-    def _shown(self, change: RowChange) -> RowChange:
+    def _shown(self, change: RowChange, index: int) -> RowChange:
         if not (change.before or change.after):
             return change
-        if not self._viewer.may_see_values(change):
-            cause = h.IMPORTED if change.cause == h.IMPORTED else h.FORBIDDEN
+        if hidden := self._viewer.hidden_cause(change, index):
+            cause = h.IMPORTED if change.cause == h.IMPORTED else hidden
             return replace(change, before=None, after=None, withheld=h.NOT_KEPT, cause=cause)
         if self._query.omits_values or not (self._query.version or older.knows(change)):
             return replace(change, before=None, after=None)

@@ -69,8 +69,8 @@ class Comparison:
 
     def _compare(self, change: RowChange, trace: Trace) -> Reversal | str | None:
         """Return the reversal, or why there is none; None if the object is already as it was."""
-        if not self._viewer.may_see_values(change):
-            return h.CAUSES[h.FORBIDDEN]
+        if hidden := self._viewer.hidden_cause(change, trace.first[0]):
+            return h.CAUSES[hidden]
         if change.obstacle:
             has_come_and_gone = change.action in h.CREATIONS and trace.last == ABSENT
             return None if has_come_and_gone else change.obstacle

@@ -81,6 +81,8 @@ class Viewer(msgspec.Struct, frozen=True):
     """Whether learning a key's name takes the ``list`` permission."""
     needs_write: bool = False
     """Whether seeing old values takes write permission."""
+    created_at: int = 0
+    """The index at which the token was created."""
 
     def may_read(self, change: RowChange) -> bool:
         """Whether the token could read the object, if it existed."""
@@ -109,8 +111,16 @@ class Viewer(msgspec.Struct, frozen=True):
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)
 
+    def hidden_cause(self, change: RowChange, index: int) -> str:
+        """Return which of `history_rpcs.CAUSES` hides the values of a readable change at ``index``; empty if none."""
+        if not self.may_see_values(change):
+            return h.FORBIDDEN
+        # Deleting a key must put its secret out of reach. Other objects have none, so a new login can undo them.
+        is_older_key = change.kind == h.KEY and index < self.created_at
+        return h.TOO_EARLY if is_older_key and not self.token.allows("acl", "", WRITE) else ""
+
     def may_see_values(self, change: RowChange) -> bool:
-        """Whether the token may also see the values of a change that it may read."""
+        """Whether the token's permissions also cover the values of a change that it may read."""
         if not self.needs_write or not (change.before or change.after):
             return True
         match change.kind:

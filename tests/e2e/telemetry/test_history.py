@@ -81,6 +81,12 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
         for write in (path, restore, "/v1/history/purge?all"):
             assert (await dc.request("PUT", write, node="client-1", token=token)).status == 403
 
+        await dc.put("/v1/acl/policy", {"Name": "writer", "Rules": 'key_prefix "app/" { policy = "write" }'})
+        newer = (await dc.put("/v1/acl/token", {"Policies": [{"Name": "writer"}]}))["SecretID"]
+        assert "hunter2" not in (await dc.request("GET", "/v1/history", node="client-1", token=newer)).text
+        refusal = await dc.request("PUT", path, node="client-1", token=newer)
+        assert (refusal.status, "created before the change" in refusal.text) == (403, True)
+
         await dc.put("/v1/kv/app/b", b"newer")
         assert "hunter2" not in (await dc.request("GET", "/v1/history", token=token)).text
         accessor = (await dc.put("/v1/acl/token", {}))["AccessorID"]

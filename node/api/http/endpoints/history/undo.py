@@ -78,7 +78,7 @@ class Undo:
     async def _check(self, page: h.UndoPage, is_partial: bool) -> None:
         if page.obstacles and not is_partial:
             first = page.obstacles[0]
-            status = 403 if first.reason == h.CAUSES[h.FORBIDDEN] else 409
+            status = 403 if first.reason in (h.CAUSES[h.FORBIDDEN], h.CAUSES[h.TOO_EARLY]) else 409
             what = "restore" if self._plan.is_restore else f"undo write {self._plan.index} for"
             raise Refused(f"cannot {what} {first.object}: {first.reason}", http_status=status)
         if self._ctx.access is not None:

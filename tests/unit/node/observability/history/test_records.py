@@ -6,13 +6,14 @@ import asyncio
 import errno
 import json
 import os
+import time
 from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from node.api.http.endpoints.history.diff import LINES_MAX, diff
-from node.backend.protocol.history_rpcs import ListHistory, Selector
+from node.backend.protocol.history_rpcs import CAUSES, TOO_EARLY, ListHistory, PlanUndo, Selector
 from node.errors import NodeError, Refused
 from node.observability.history import recorder
 from node.observability.history.archive import Archive
@@ -245,3 +246,26 @@ async def test_old_values_need_write_permission_after_opting_in(server):
     assert await server.undo(deleted, reader) == ["its old values need write permission"]
     assert "hunter2" in repr(await server.listing(viewer=writer))
     assert await server.undo(deleted, writer) == []
+
+
+async def test_a_token_cannot_reach_the_values_that_a_key_had_before_it_was_created(server):
+    rules = 'key_prefix "" { policy = "write" } service_prefix "" { policy = "write" intentions = "write" }'
+    server.write(c.KVSet("password", b"hunter2"))
+    before_s = time.time()
+    overwritten = server.write(c.KVSet("password", b"current"))
+    allowed = server.write(c.UpsertIntention(Intention("web", "db", "1", action="allow"), resolve=False))
+    created_at = server.write(c.KVSet("other", b""))
+    newer, administrator = (
+        replace(viewer(text), created_at=created_at) for text in (rules, f'{rules} acl = "write"')
+    )
+    deleted = server.write(c.KVDelete("password"))
+
+    listing = await server.listing("key/password", viewer=newer)
+    assert ("hunter2" in repr(listing), "current" in repr(listing)) == (False, True)
+    assert [entry.can_undo for entry in listing.entries] == [True, False, False]
+    restore = PlanUndo(selector=Selector(("key/password",)), is_restore=True, time=before_s)
+    assert "hunter2" not in repr([page async for page in server.pages(restore, newer)])
+    assert await server.undo(deleted, newer) == await server.undo(allowed, newer) == []
+    assert await server.undo(overwritten, newer) == await server.revert(restore, newer) == [CAUSES[TOO_EARLY]]
+    assert await server.revert(restore, administrator) == []
+    assert server.store.kv.rows["password"].value == b"hunter2"
