@@ -34,4 +34,6 @@ NOTES: tuple[str, ...] = (
     "With builtin/ext-authz in proxy-defaults, setting a service or a port to tcp also needs mesh:write.",
     "Once the upgrade is finalized, a service-intentions entry with a JWT stays when its last source is deleted.",
     "operator federation promote needs -force if the primary cannot hand over its changes.",
+    "Once the upgrade is finalized, a restore keeps the current revocations; only identity restore lifts one.",
+    "A token without acl:write can neither see nor undo the changes of keys from before its creation.",
 )
