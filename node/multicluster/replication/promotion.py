@@ -154,6 +154,8 @@ class Promotions:
         previous = before.primary.datacenter
         responses = await self._announce(wait_for=previous)
         known = {name: primary for name, primary in responses.items() if primary is not None}
+        # Checked first, so that the primary does not step down in vain.
+        is_failing = previous in known and not self._is_forced and not await self._is_replicating()
         if not local.state.is_secondary:
             return True  # the replicator has completed the handover of an earlier promotion
         if local.state.primary != before.primary:
@@ -162,10 +164,8 @@ class Promotions:
             self._require_force(previous, "it does not respond")
         elif is_blocked:
             self._require_force(previous, "replication is blocked")
-        elif not self._is_forced and not await self._is_replicating():  # before the primary steps down in vain
+        elif is_failing:
             self._require_force(previous, "replication keeps failing")
-        if not local.state.is_secondary:
-            return True
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
         origin = before.primary.origin
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
