@@ -12,7 +12,7 @@ RAFT_PROTOCOL = "3"
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
 """The versions of Envoy that agents can configure, the tested one first. Nomad uses the first."""
 ENVOY_VERSION_MIN = (1, 39, 1)
-"""Older versions allow some requests that permissions deny, and route requests with repeated headers differently."""
+"""Older versions get fewer protocol upgrades, and route requests with repeated headers differently."""
 
 
 def unsupported_envoy(version: tuple[int, ...]) -> str:
@@ -20,4 +20,4 @@ def unsupported_envoy(version: tuple[int, ...]) -> str:
     if not any(version) or version >= ENVOY_VERSION_MIN:
         return ""
     actual, minimum = (".".join(map(str, item)) for item in (version, ENVOY_VERSION_MIN))
-    return f"Envoy {actual} is not supported and may allow calls that intentions deny: run {minimum} or later"
+    return f"Envoy {actual} is not supported, so its app cannot accept all protocol upgrades: run {minimum} or later"

@@ -36,4 +36,5 @@ NOTES: tuple[str, ...] = (
     "operator federation promote needs -force if the primary cannot hand over its changes.",
     "Once the upgrade is finalized, a restore keeps the current revocations; only identity restore lifts one.",
     "A token without acl:write can neither see nor undo the changes of keys from before its creation.",
+    "An Envoy below 1.39.1 accepts only WebSocket upgrades for its app.",
 )

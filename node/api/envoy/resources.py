@@ -14,6 +14,7 @@ from node.api.envoy import (
     ejection,
     listeners,
     older_bootstraps,
+    older_versions,
     outbound,
     plaintext,
     rbac,
@@ -46,6 +47,7 @@ def resources(
     detaches_tcp_proxies: bool = False,
     marks_dead_app: bool = False,
     has_older_bootstrap: bool = False,
+    envoy_version: tuple[int, ...] = (),
     failures: CompileFailures | None = None,
 ) -> Resources:
     """Compile all resources.
@@ -86,9 +88,11 @@ def resources(
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
             own[types.LISTENER] = {types.MESH_LISTENER: mesh, **plaintext.plaintext_listeners(snapshot, report=logs)}
+            older_versions.limit_upgrades(own[types.LISTENER], envoy_version)
     with part(types.EXPOSED) as own:
         own[types.CLUSTER] = clusters.exposed_clusters(snapshot)
         own[types.LISTENER] = listeners.exposed_listeners(snapshot)
+        older_versions.limit_upgrades(own[types.LISTENER], envoy_version)
     on_demand: dict[str, EnvoyConfig] = {}
     for upstream in snapshot.upstreams:
         with part(name := cluster_name(upstream)) as own:

@@ -223,3 +223,16 @@ def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(sidecars: 
 def test_permissions_match_by_jwt(sidecars: Sidecars) -> None:
     wrong = sidecars.compare(BY_TOKEN, WITH_TOKENS, [])
     assert not wrong, json.dumps(wrong, indent=1)
+
+
+@pytest.mark.parametrize("protocol", ["websocket", "tcp"])
+def test_a_denied_request_cannot_follow_an_upgrade_that_the_app_refuses(sidecars: Sidecars, protocol: str) -> None:
+    sidecars.permit([rules("deny", PathPrefix="/admin")], "/after")
+    upgrade = f"GET / HTTP/1.1\r\nhost: site\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n\r\n"
+    for kind, caller in sidecars.callers("caller-0").items():
+        with caller.connect() as stream, contextlib.suppress(OSError):
+            stream.sendall(f"{upgrade}GET /admin/{kind} HTTP/1.1\r\nhost: site\r\nconnection: close\r\n\r\n".encode())
+            stream.recv(1)
+        assert caller.admitted(("GET", "/", ()))
+        caller.close()
+    assert not [line for line in App.request_lines if b"/admin/" in line]

@@ -7,7 +7,7 @@ import socketserver
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from cli.api.client import Api
 from raftstate.model.values.caller_name import caller_name
@@ -33,8 +33,11 @@ ISSUED: dict[str, Any] = {"iss": "login", "aud": "site", "roles": ["dev", "ops"]
 class App(socketserver.StreamRequestHandler):
     """Answers each request with 200."""
 
+    request_lines: ClassVar[set[bytes]] = set()
+
     def handle(self) -> None:
-        while self.rfile.readline().strip():
+        while line := self.rfile.readline().strip():
+            self.request_lines.add(line)
             while self.rfile.readline().strip():
                 pass
             self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
@@ -107,8 +110,8 @@ class Sidecars:
 
     def compare(self, permissions: list[Any], same: Sequence[Request], stricter: Sequence[Request]) -> list[Any]:
         """Return what an Envoy and the Lictor sidecar decide differently, though they should not."""
-        self._permit([[ALL] for _ in permissions], "/before")  # what a refused configuration would leave in force
-        self._permit(permissions, "/after")
+        self.permit([[ALL] for _ in permissions], "/before")  # what a refused configuration would leave in force
+        self.permit(permissions, "/after")
         wrong = []
         for number, rows in enumerate(permissions):
             callers = self.callers(f"caller-{number}")
@@ -131,7 +134,7 @@ class Sidecars:
         """Write a configuration entry."""
         self._api.put("/v1/config", entry)
 
-    def _permit(self, permissions: list[Any], mark: str) -> None:
+    def permit(self, permissions: list[Any], mark: str) -> None:
         """Give each caller its permissions, and await that all sidecars have them; another one may ask for anything
         but the mark."""
         sources = [{"Name": f"caller-{n}", "Permissions": rows} for n, rows in enumerate(permissions)]

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 
 import grpc
 import pytest
 
 from node.api.envoy import messages, types
+from node.api.envoy.resources import resources
 from node.api.envoy.server import ADS_SERVICE, XdsServer
 from node.version import ENVOY_VERSION_MIN, ENVOY_VERSIONS, unsupported_envoy
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.api.http_api import serving
+from tests.support.envoy.xds import make_snapshot
 from tests.support.promises import PATIENCE_S, eventually
 
 SIDECAR = {"ID": "web-1", "Name": "web", "Port": 80, "Connect": {"SidecarService": {"Port": 21999}}}
@@ -49,3 +54,14 @@ async def test_the_sidecars_check_names_an_old_version(tmp_path: Path, caplog: p
                 call.cancel()
         finally:
             await server.stop()
+
+
+def test_an_old_version_accepts_only_the_upgrade_for_which_it_awaits_the_app() -> None:
+    snapshot = make_snapshot(Intention("*", "*", permissions=(Permission("allow", HTTPMatch(path_prefix="/a")),)))
+
+    def upgrades(version: tuple[int, ...]) -> set[str]:
+        listener = resources(snapshot, envoy_version=version)[types.LISTENER][types.MESH_LISTENER]
+        return set(re.findall(r'"upgrade_type": "(.*?)"', json.dumps(listener)))
+
+    assert upgrades((1, 39, 0)) == {"websocket"}
+    assert upgrades(ENVOY_VERSION_MIN) == upgrades((0, 0, 0)) == {"websocket", "tcp", "spdy/3.1"}
