@@ -37,4 +37,5 @@ NOTES: tuple[str, ...] = (
     "Once the upgrade is finalized, a restore keeps the current revocations; only identity restore lifts one.",
     "A token without acl:write can neither see nor undo the changes of keys from before its creation.",
     "An Envoy below 1.39.1 accepts only WebSocket upgrades for its app.",
+    "A client agent's HTTPS certificate has only the address from which it connects to the servers.",
 )

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterable
 
 from node.config.reader import is_reserved
 from node.config.settings import ANY_ADDRESS, ClusterConfig
-from raftstate.model.rows.catalog import VERSION_META, Node
 
 SERVERS_LABEL = "consul.service"
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
@@ -31,18 +30,17 @@ def server_names(config: ClusterConfig, node: str, addresses: Iterable[str]) -> 
     return [name for name in names if not is_reserved(name)]
 
 
-def addresses_of_others(nodes: Iterable[Node], node: str, sources: Iterable[str]) -> set[str]:
-    """Return the IP addresses of other agents, except the ``sources`` from which this node connects.
+def unproven_addresses(addresses: Iterable[str], sources: Iterable[str]) -> set[str]:
+    """Return the IP addresses that are neither loopback nor among the ``sources`` from which a node connects.
 
-    Agents on one host or behind one NAT share an address. What a node advertises is no proof, since it chooses that.
+    What a node advertises is no proof, since it chooses that. It could name another host's, or a load balancer's.
     """
-    others = (row for row in nodes if row.node != node and VERSION_META in row.meta)
-    addresses = {address for row in others for address in (row.address, *row.tagged_addresses.values())}
-    return set(map(_ip, addresses)) - set(map(_ip, sources))
+    others = set(map(_ip, addresses)) - set(map(_ip, sources)) - {""}
+    return {address for address in others if not ipaddress.ip_address(address).is_loopback}
 
 
 def client_names(config: ClusterConfig, node: str, addresses: Iterable[str], taken: Collection[str]) -> list[str]:
-    """Return the names of a client agent's certificate, without those that are ``taken`` by other nodes.
+    """Return the names of a client agent's certificate, without those that are ``taken``, or may be another's.
 
     An agent chooses its own node name, so it gets no host name outside the cluster's DNS domain.
     """

@@ -10,9 +10,8 @@ from node.backend.rpc.server import ServerConnection
 from node.config.reader import is_reserved
 from node.config.settings import ClusterConfig
 from node.errors import BadRequest, PkiError
-from node.security.tls.https_names import LOOPBACK_NAMES, addresses_of_others, client_names, server_names
+from node.security.tls.https_names import LOOPBACK_NAMES, client_names, server_names, unproven_addresses
 from node.server.hosts.node_certificates import NodeCertificates
-from node.server.membership.known_nodes import KnownNodes
 from raftstate.clock import utc_now
 from raftstate.raft.membership import Member
 from raftstate.transport.link import server_address
@@ -28,10 +27,8 @@ class HttpsCertificates:
         config: ClusterConfig,
         certificates: NodeCertificates,
         members: Callable[[], Collection[Member]],
-        nodes: KnownNodes,
         connections: Callable[[], Iterable[ServerConnection]],
     ) -> None:
-        self._nodes = nodes
         self._connections = connections
         self._config = config
         self._certificates = certificates
@@ -51,9 +48,14 @@ class HttpsCertificates:
             for name in server_names(self._config, member.id, [server_address(member.address)[0]])
         }
         sources = [item.peer_address[0] for item in self._connections() if item.peer.node == request.node]
-        taken |= addresses_of_others(self._nodes.store.nodes.rows.values(), request.node, sources)
+        taken |= unproven_addresses(request.addresses, sources)
         if omitted := taken.intersection(request.addresses).difference(LOOPBACK_NAMES):
-            log.warning("node CA: the HTTPS certificate of %s omits %s of other nodes", request.node, sorted(omitted))
+            log.warning(
+                "node CA: the HTTPS certificate of %s omits %s, which may belong to another host. To include those, "
+                "create one with `lictor tls cert create -https`, and set https_cert_file",
+                request.node,
+                sorted(omitted),
+            )
         names = client_names(self._config, request.node, request.addresses, taken)
         return await self._sign(request.csr_pem, names)
 

@@ -106,7 +106,7 @@ def _add_certificates(core: ServerCore, connections: Connections) -> NodeCertifi
     core.handlers.add(ListHostTokens, stored.list_host_tokens)
     core.handlers.add(RevokeJoinToken, stored.revoke)
     core.handlers.add(GetServiceToken, partial(find_service_token, core.nodes, secrets))
-    https = HttpsCertificates(core.config, certificates, directory.members, core.nodes, connections)
+    https = HttpsCertificates(core.config, certificates, directory.members, connections)
     core.handlers.add(SignHttps, https.sign)
     core.handlers.add(SignAgentHttps, https.sign_for_agent)
     core.handlers.add(RotateNodeCa, certificates.rotate)

@@ -92,20 +92,20 @@ async def test_no_certificate_passes_for_a_node_and_no_agent_for_a_server(tmp_pa
         assert names == ("client-1.node.consul", "client-1.node.dc1.consul", "localhost")
 
 
-async def test_no_agent_gets_the_address_of_another(tmp_path: Path) -> None:
+async def test_an_agent_gets_no_address_from_which_it_does_not_connect(tmp_path: Path) -> None:
     _, csr = create_csr("any")
     async with cluster(tmp_path, servers=1, clients=1) as running:
         server, client = (await running.leader()).backend, running.clients["client-1"].backend
         for name in ("other", "client-1"):
             node = Node(name, "10.0.0.2", tagged_addresses={"wan": "2001:db8::2"}, meta={VERSION_META: "0.7.0"})
             (await server.apply(RegisterNode(node))).unwrap()
-        wanted = ("10.0.0.2", "::ffff:10.0.0.2", "2001:DB8:0::2", "10.0.0.3")
+        wanted = ("10.0.0.2", "::ffff:10.0.0.2", "2001:DB8:0::2", "10.0.0.3", "127.0.0.9")
         signed = await call_operator(client, SignAgentHttps(csr, "client-1", wanted))
     extensions = x509.load_pem_x509_certificate(signed["Certificate"].encode()).extensions
     addresses = extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(
         x509.IPAddress
     )
-    assert list(map(str, addresses)) == ["10.0.0.3", "127.0.0.1", "::1"]
+    assert list(map(str, addresses)) == ["127.0.0.9", "127.0.0.1", "::1"]
 
 
 def test_one_command_turns_https_on_and_off(tmp_path: Path) -> None:

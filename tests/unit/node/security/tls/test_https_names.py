@@ -6,8 +6,7 @@ from pathlib import Path
 
 from node.config.file import parse_config
 from node.config.toml_text import with_node_keys
-from node.security.tls.https_names import addresses_of_others, client_names, server_names
-from raftstate.model.rows.catalog import VERSION_META, Node
+from node.security.tls.https_names import client_names, server_names, unproven_addresses
 
 CONFIG = parse_config('[nodes.s1]\nrole = "server"\n', Path("cluster.toml"))
 
@@ -18,9 +17,8 @@ def test_a_client_agent_gets_none_of_a_servers_names() -> None:
 
 
 def test_agents_behind_one_nat_share_its_address() -> None:
-    agent = Node("other", "10.0.0.2", tagged_addresses={"wan": "192.0.2.1"}, meta={VERSION_META: "0.7.0"})
-    external = Node("database", "10.0.0.3")
-    assert addresses_of_others([agent, external], "web", ["::ffff:192.0.2.1"]) == {"10.0.0.2"}
+    wanted = ["10.0.0.2", "192.0.2.1", "127.0.0.2", "::", "web.example"]
+    assert unproven_addresses(wanted, ["::ffff:192.0.2.1"]) == {"10.0.0.2"}
 
 
 def test_an_edit_keeps_comments_and_other_sections() -> None:
