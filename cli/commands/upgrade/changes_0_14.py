@@ -38,4 +38,5 @@ NOTES: tuple[str, ...] = (
     "A token without acl:write can neither see nor undo the changes of keys from before its creation.",
     "An Envoy below 1.39.1 accepts only WebSocket upgrades for its app.",
     "A client agent's HTTPS certificate has only the address from which it connects to the servers.",
+    "An upstream calls instances in another spelling only if its own spelling has none.",
 )

@@ -14,8 +14,8 @@ import msgspec
 
 from node.backend.interface import ViewEvent
 from node.backend.selection.listed_instances import (
+    called_endpoints,
     declared_ports,
-    endpoints_in,
     instances_by_key,
     instances_query,
     registered_protocol,
@@ -186,7 +186,7 @@ class PlanInstances:
 
     def _endpoints_of(self, target: Target, view: View) -> tuple[Endpoint, ...]:
         try:
-            return endpoints_in(view, target, uses_failing=self._uses_failing or view.is_outdated)
+            return called_endpoints(view, target, uses_failing=self._uses_failing or view.is_outdated)
         except BadFilter:  # only this target is empty, and the diagnosis names its filter
             return ()
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.backend.selection.named_ports import PortLists, port_lists
-from node.backend.selection.proxy_settings import endpoint_of, endpoint_sort_key, selector
+from node.backend.selection.proxy_settings import endpoint_of, endpoint_sort_key, other_spellings, selector
 from node.backend.selection.wan_addresses import translate_instance
 from node.backend.state_reads.live_views import View
 from raftstate.model.proxy.plan import Target
@@ -85,6 +85,14 @@ def endpoints_in(view: View, target: Target = ALL_INSTANCES, *, uses_failing: bo
         ("endpoints", target.subset_filter, target.any_element, target.only_passing, target.port, uses_failing),
         lambda: tuple(map(_endpoint, sorted(_instances(view, target, uses_failing), key=_sort_key))),
     )
+
+
+def called_endpoints(view: View, target: Target, *, uses_failing: bool) -> tuple[Endpoint, ...]:
+    """Like `endpoints_in`, without the instances of `other_spellings`. Raises BadFilter."""
+    endpoints = endpoints_in(view, target, uses_failing=uses_failing)
+    service = str(view.params.get("service", ""))
+    others = view.memo("other spellings", lambda: other_spellings(map(_endpoint, _instances(view)), service))
+    return tuple(item for item in endpoints if item.service not in others) if others else endpoints
 
 
 def instances_by_key(view: View) -> Instances:
