@@ -28,6 +28,7 @@ from node.observability.history.recorder import Recorder
 from node.security.ca.key_ring import KeyRing
 from node.security.login.outbound_proxy import proxy_variables
 from node.security.tls.certificates import host_id_of_file
+from node.server.acl_management.configured_tokens import ConfiguredTokens
 from node.server.acl_management.lockout import apply_unless_lockout
 from node.server.backend.actions import Actions
 from node.server.backend.admission import Admission
@@ -122,6 +123,7 @@ class ServerCore:
         self.refusals = self._make_refusals()
 
         self.tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
+        self.configured_tokens = ConfiguredTokens(self.backend, self.peers, self.tokens)
         self.tokens_required = TokenRequirement(self.store, self.backend.apply) if config.acl_enabled else None
         self.access = self._make_access()
         """Authorizes the calls of client agents; None if ACLs are disabled."""
@@ -151,6 +153,7 @@ class ServerCore:
 
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
         """Apply a write that may change ACLs; see `node.server.acl_management.lockout`."""
+        await self.configured_tokens.require_revocable(command)
         return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
 
     async def query_leader(self, query: str, params: dict[str, Any]) -> Any:

@@ -210,9 +210,12 @@ def rotate_token(args: Args) -> None:
             raise CliError(f"{file} does not exist: run this on a server that `lictor setup` has set up")
         config, node = _load(args, directory)
         api = Api(trusted_address(), token=file.read_text().strip())
-    replace_management_token(api, directory)
-    if config.acl_token_file:  # the agent accepts the token that it read from this file at its start
-        _start_agent(supervisor_of(directory), directory, node, restart=True)
+
+    def load_token() -> None:
+        if config.acl_token_file:  # the agent accepts the token that it read from this file at its start
+            _start_agent(supervisor_of(directory), directory, node, restart=True)
+
+    replace_management_token(api, directory, load_token)
     echo(f"Replaced the management token in {file}")
 
 

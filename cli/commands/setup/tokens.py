@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -52,13 +53,18 @@ def fetch_service_token(api: Api, directory: Path, service: str) -> str:
     return secret
 
 
-def replace_management_token(api: Api, directory: Path) -> None:
-    """Give this host a new management token, and delete the one in use and all others that it was issued."""
+def replace_management_token(api: Api, directory: Path, load_token: Callable[[], object]) -> None:
+    """Give this host a new management token, and delete the one in use and all others that it was issued.
+
+    ``load_token`` makes the agent read the new one. Until then, the servers refuse to delete the one in its file.
+    """
     host_id = host_identity(directory)[0]
     rows = api.acl.tokens.all().fetch()
     own = [row for row in rows if _is_server_token(row) and host_id_in(row["AccessorID"]) == host_id]
     old = own + [row for row in rows if row.get("SecretID") == api.token and row not in own]
-    _delete(api.copy_with(token=create_management_token(api, directory)), old)
+    new_token = create_management_token(api, directory)
+    load_token()
+    _delete(api.copy_with(token=new_token), old)
 
 
 def delete_tokens_of_other_servers(api: Api, directory: Path) -> None:

@@ -39,4 +39,5 @@ NOTES: tuple[str, ...] = (
     "An Envoy below 1.39.1 accepts only WebSocket upgrades for its app.",
     "A client agent's HTTPS certificate has only the address from which it connects to the servers.",
     "An upstream calls instances in another spelling only if its own spelling has none.",
+    "The initial management token cannot be deleted while a server's configuration has it.",
 )

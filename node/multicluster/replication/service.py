@@ -60,6 +60,7 @@ class Replication:
         sealing: Sealing,
         tokens: TokenResolver | None,
         write_as_leader: Callable[[Command], Awaitable[ApplyReply]],
+        check_write: Callable[[Command], Awaitable[None]],
     ) -> None:
         self.local = local
         replica = local.backend.replica
@@ -67,6 +68,7 @@ class Replication:
         self._sealing = sealing
         self._tokens = tokens
         self._write_as_leader = write_as_leader
+        self._check_write = check_write
         self._command_bytes_max = config.limits.command_bytes_max
         self._progress = Progress()
         self._earlier_success = ""
@@ -88,7 +90,7 @@ class Replication:
     def _source(self) -> Source:
         from node.multicluster.replication.source import Source
 
-        return Source(self.local, self._sealing, self._tokens)
+        return Source(self.local, self._sealing, self._tokens, self._check_write)
 
     @cached_property
     def _promotions(self) -> Promotions:

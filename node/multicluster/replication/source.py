@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -35,7 +36,15 @@ WAIT_S_MAX = 10.0
 class Source:
     """Handles the calls of secondaries, on any server. ``tokens`` is None if ACLs are disabled."""
 
-    def __init__(self, local: LocalDatacenter, sealing: Sealing, tokens: TokenResolver | None) -> None:
+    def __init__(
+        self,
+        local: LocalDatacenter,
+        sealing: Sealing,
+        tokens: TokenResolver | None,
+        check_write: Callable[[c.Command], Awaitable[None]],
+    ) -> None:
+        """``check_write`` raises NodeError for a forwarded write that this datacenter refuses."""
+        self._check_write = check_write
         self._local = local
         self._sealing = sealing
         self._tokens = tokens
@@ -125,6 +134,7 @@ class Source:
             if isinstance(command, c.DeleteToken):
                 return encode(WriteReply(False, None, 0))  # the caller cannot see this datacenter's local tokens
             raise Refused(f"{command.tag()} does not change a global object")
+        await self._check_write(command)
         # The conditions of a retry are translated to other indexes, so it is identified by the original command.
         request_id = with_digest(request.request_id, digest_of_request(request.command))
         command = global_writes.with_own_indexes(local.store, self._sealing.seal(command), request.fingerprints)

@@ -8,6 +8,7 @@ from node.backend.acl.tokens import TokenResolver
 from node.backend.protocol.host_rpcs import ReleasePods
 from node.backend.protocol.operator_rpcs import (
     GetReviewerExpiries,
+    HasConfiguredToken,
     ListOidcMethods,
     Login,
     LoginCallback,
@@ -42,6 +43,7 @@ def _add_acl_rpcs(core: ServerCore, tokens: TokenResolver) -> None:
     )
     writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_leader, logins.check)
     core.handlers.add(WriteAcl, writes.run)
+    core.handlers.add(HasConfiguredToken, core.configured_tokens.has)
     core.handlers.add(OpenSecrets, writes.secrets)
     core.handlers.add(Login, logins.login)
     core.handlers.add(Logout, logins.logout)

@@ -1,0 +1,67 @@
+"""Rejects the revocation of a token that a server's configuration names.
+
+That server accepts the secret whatever the state says, so the write would report a revocation that does not hold.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from node.backend.acl.tokens import TokenResolver
+from node.backend.protocol.operator_rpcs import HasConfiguredToken
+from node.errors import BadRequest, NodeError
+from node.server.backend.peers import PeerConnections, call_server
+from raftstate.model.rows.acl import MANAGEMENT_ID
+from raftstate.state import commands as c
+
+if TYPE_CHECKING:
+    from node.server.backend.backend import ServerBackend
+
+TIMEOUT_S = 1.0
+"""A server that does not respond must not prevent a revocation."""
+
+
+class ConfiguredTokens:
+    """Asks the servers of this datacenter about their initial management tokens."""
+
+    def __init__(self, backend: ServerBackend, peers: PeerConnections, tokens: TokenResolver | None) -> None:
+        self._backend = backend
+        self._peers = peers
+        self._tokens = tokens
+
+    async def has(self, request: HasConfiguredToken) -> bool:
+        """Handle ``acl.has_configured_token``."""
+        return self._tokens is not None and self._tokens.is_configured(request.secret_hash)
+
+    async def require_revocable(self, command: c.Command) -> None:
+        """Raise BadRequest if a write deletes such a token, or removes its management policy."""
+        if isinstance(command, c.DeleteToken):
+            accessor_id = command.accessor_id
+        elif isinstance(command, c.UpsertToken) and MANAGEMENT_ID not in command.token.policies:
+            accessor_id = command.token.accessor_id
+        else:
+            return
+        token = self._backend.replica.machine.store.tokens.rows.get(accessor_id)
+        if token is None or MANAGEMENT_ID not in token.policies:
+            return
+        if servers := await self._servers_with(HasConfiguredToken(token.secret_hash)):
+            raise BadRequest(
+                f"this token is in the configuration of {', '.join(servers)}, and would remain a management token "
+                "there. First replace it in acl_token_file or acl.tokens.initial_management, and restart each of "
+                "those servers. After `lictor setup`, run this there instead: lictor setup rotate-token"
+            )
+
+    async def _servers_with(self, request: HasConfiguredToken) -> list[str]:
+        members = self._backend.replica.members()
+        results = await asyncio.gather(*(self._ask(member.id, member.address, request) for member in members))
+        return sorted(member.id for member, has_token in zip(members, results, strict=True) if has_token)
+
+    async def _ask(self, server: str, address: str, request: HasConfiguredToken) -> bool:
+        if server == self._backend.replica.id:
+            return await self.has(request)
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                return await call_server(await self._peers.get(server, address), request, TIMEOUT_S)
+        except (NodeError, TimeoutError):  # it is down, or runs 0.13.0
+            return False
