@@ -18,6 +18,7 @@ from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
+OWN_CGROUP = Path("/proc/self/cgroup")
 _WHERE = "lictor connect redirect-traffic"
 
 commands = Commands()
@@ -86,6 +87,7 @@ def redirect_traffic(args: Args) -> None:
         for line in script.splitlines():
             echo(line)
         return
+    _require_own_unit(rules.app_cgroup)
     for warning in installed.install(rules, netns):
         note(f"Warning: {warning}")
     if registered is not None:
@@ -185,6 +187,25 @@ def _cgroup(text: str) -> str:
             "while it runs, so run this command in its ExecStartPre"
         )
     return str(path.relative_to(CGROUP_ROOT))
+
+
+def _require_own_unit(cgroup: str) -> None:
+    """Reject the cgroup of a systemd service or scope, unless this command runs in that unit.
+
+    The kernel matches a cgroup by its ID, which changes whenever the unit restarts. Only the unit itself is sure to
+    load the rules again before its app runs.
+    """
+    path = Path(cgroup)
+    unit = next((item for item in (path, *path.parents) if item.suffix in (".service", ".scope")), None)
+    if unit is None:
+        return
+    own = (line.removeprefix("0::/") for line in OWN_CGROUP.read_text().splitlines() if line.startswith("0::/"))
+    if not any(Path(item).is_relative_to(unit) for item in own):
+        raise CliError(
+            f"-app-cgroup: the rules would stop matching when systemd restarts {unit.name}, and its calls would then "
+            "bypass the sidecar. Run this command from that unit, as in ExecStartPre=+/usr/bin/lictor connect "
+            "redirect-traffic …. Or select the app by a slice of its own, or with -app-uid"
+        )
 
 
 def _all(args: Args, name: str) -> tuple[Any, ...]:

@@ -40,4 +40,5 @@ NOTES: tuple[str, ...] = (
     "A client agent's HTTPS certificate has only the address from which it connects to the servers.",
     "An upstream calls instances in another spelling only if its own spelling has none.",
     "The initial management token cannot be deleted while a server's configuration has it.",
+    "redirect-traffic -app-cgroup for a systemd service or scope works only from within that unit.",
 )
