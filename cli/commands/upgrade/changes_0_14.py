@@ -41,4 +41,5 @@ NOTES: tuple[str, ...] = (
     "An upstream calls instances in another spelling only if its own spelling has none.",
     "The initial management token cannot be deleted while a server's configuration has it.",
     "redirect-traffic -app-cgroup for a systemd service or scope works only from within that unit.",
+    "lictor apply refuses a plan above 448 KiB that it cannot write in a safe order.",
 )

@@ -9,10 +9,11 @@ from enum import IntEnum, auto
 from typing import Any
 
 from node.api.desired_state.plan import Change, batch_body, removes_jwt
-from node.api.desired_state.rows import INTENTION, KEY, POLICY, ROLE
+from node.api.desired_state.rows import INTENTION, KEY, POLICY, ROLE, Row
 from raftstate.entries import INTENTIONS
 from raftstate.entries.gateway_routes import ROUTE_KINDS
 from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
+from raftstate.model.rows.intention import ALLOW, DENY
 
 # The usual size limits of one transaction.
 BATCH_BYTES_MAX = 256 * 1024
@@ -21,6 +22,11 @@ BATCH_ROWS_MAX = 1000
 RELATED_BYTES_MAX = 448 * 1024
 """The limit for configuration entries with their related intentions, below ``limits.command_bytes_max``."""
 WILDCARD = "*"
+_PLAIN_FIELDS = ("Action", "Description", "Meta")
+_CLOSED_KINDS = (
+    "service-defaults", PROXY_DEFAULTS.name, "jwt-provider", "service-resolver", "service-router", "service-splitter",
+)  # fmt: skip
+"""A new entry of these kinds, unlike a gateway's route or an export, brings a service no new callers."""
 
 
 class _Stage(IntEnum):
@@ -45,10 +51,14 @@ def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
     if len(changes) <= BATCH_ROWS_MAX and _size(changes) <= BATCH_BYTES_MAX:
         return [list(changes)] if changes else []
     related = _related(changes)
-    together = set(map(id, related)) if _size(related) <= RELATED_BYTES_MAX else set()
+    inseparable = _inseparable(related)
+    stages = {}
+    if _fits(inseparable):
+        stages = {id(change): _Stage.OTHER_WRITES for change in related if _stage(change) is _Stage.ALLOW_WRITES}
+        stages |= dict.fromkeys(map(id, inseparable), _Stage.RELATED)
 
     def stage_of(change: Change) -> _Stage:
-        return _Stage.RELATED if id(change) in together else _stage(change)
+        return stages.get(id(change)) or _stage(change)
 
     batches: list[list[Change]] = []
     for stage, group in itertools.groupby(sorted(changes, key=stage_of), key=stage_of):
@@ -59,8 +69,45 @@ def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
 
 def separates_related(changes: Sequence[Change]) -> bool:
     """Whether `split_batches` must write configuration entries apart from intentions that depend on them."""
-    related = _related(changes)
-    return _size(related) > RELATED_BYTES_MAX and not all(map(_is_entry, related))
+    return not _fits(_inseparable(_related(changes)))
+
+
+def _fits(together: Sequence[Change]) -> bool:
+    """Whether changes can be one transaction. Entries alone always are, since they refer to each other."""
+    return _size(together) <= RELATED_BYTES_MAX or all(map(_is_entry, together))
+
+
+def _inseparable(related: list[Change]) -> list[Change]:
+    """Return the related changes that go into one transaction: all if they fit, or else those that need to."""
+    if _size(related) <= RELATED_BYTES_MAX:
+        return related
+    entries = filter(_is_entry, related)
+    keeps_callers = all(change.before is None and change.row.kind in _CLOSED_KINDS for change in entries)
+    return [change for change in related if not _is_separable(change, keeps_callers=keeps_callers)]
+
+
+def _is_separable(change: Change, *, keeps_callers: bool) -> bool:
+    """Whether a change opens no access if it is written apart from the entries, in the stage of its action.
+
+    A plain denial can go first. A plain allow and the deletion of a denial can go afterwards. So can any new
+    intention, if the entries neither remove a check nor bring new callers.
+    """
+    if change.row.kind != INTENTION:
+        return False
+    before = _plain_action(change.before)
+    after = _plain_action(change.after)
+    if after == DENY:
+        return True
+    if change.before is None:
+        return after == ALLOW or keeps_callers
+    return before == DENY if change.after is None else bool(before) and after == ALLOW
+
+
+def _plain_action(intention: Row | None) -> str:
+    """Return the action of an intention that applies to all calls alike; empty for any other."""
+    if intention is None or not intention.fields.keys() <= set(_PLAIN_FIELDS):
+        return ""
+    return str(intention.fields.get("Action", ""))
 
 
 def _related(changes: Sequence[Change]) -> list[Change]:
@@ -104,7 +151,7 @@ def _field_texts(change: Change) -> Iterator[str]:
         if isinstance(value, str):
             yield value
         elif isinstance(value, Mapping):
-            values += [item for key, item in value.items() if key not in ("Action", "Description", "Meta")]
+            values += [item for key, item in value.items() if key not in _PLAIN_FIELDS]
         elif isinstance(value, list | tuple):
             values += value
 

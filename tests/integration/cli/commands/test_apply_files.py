@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from cli.commands.apply.command import require_safe_order
 from cli.commands.apply.formats import read_documents, write_document
 from cli.commands.apply.state import without_pasted_keys
-from cli.errors import UsageError
+from cli.errors import CliError, UsageError
 from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
 from node.api.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
@@ -235,11 +236,31 @@ def test_a_split_plan_writes_entries_together_with_the_intentions_that_they_affe
     assert not separates_related([*related, *others])
 
 
-def test_entries_go_first_if_their_intentions_do_not_fit_into_one_transaction() -> None:
+def test_a_new_services_entry_goes_first_if_its_intentions_do_not_fit_into_one_transaction() -> None:
     entry = Change(None, Row("service-defaults", "b", {"Protocol": "http"}))
     changes = [entry, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
     assert split_batches(changes)[0] == [entry]
-    assert separates_related(changes)
+    assert not separates_related(changes)
+
+
+def test_a_check_that_moves_from_a_gateway_to_intentions_is_never_absent() -> None:
+    together = [
+        Change(Row("http-route", "shop", {"Services": ["b"], "JWT": "people"}), Row("http-route", "shop", {})),
+        Change(_intention("edge => b", "allow"), Row("intention", "edge => b", PERMISSIONS)),
+        Change(_intention("old => b", "allow"), None),
+    ]
+    denial = Change(_intention("web => b", "allow"), _intention("web => b", "deny"))
+    allows = [Change(None, _intention(f"a{n} => b", "allow")) for n in range(9000)]
+    changes = [*allows, *together, denial]
+    assert split_batches(changes)[:3] == [[denial], together, allows[:BATCH_ROWS_MAX]]
+    assert not separates_related(changes)
+
+
+def test_a_plan_that_has_no_safe_order_is_refused() -> None:
+    route = Change(None, Row("http-route", "shop", {"Services": ["b"]}))
+    changes = [route, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
+    with pytest.raises(CliError, match="Nothing was written"):
+        require_safe_order(changes)
 
 
 def test_a_diff_never_shows_a_private_key() -> None:
