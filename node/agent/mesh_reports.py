@@ -94,6 +94,7 @@ class MeshReports:
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         self.unapplied_settings: tuple[str, ...] = ()
+        self.own_settings: dict[str, str] = {}
         self.access_defaults = membership.access_defaults if membership is not None else None
         self.denied_lookups = FailingTargets()
         """What ACLs hide from this agent's DNS servers."""
@@ -207,6 +208,7 @@ class MeshReports:
             sequence=next(self._sequence),
             denied_lookups=self.denied_lookups.report(time.time()),
             unapplied_settings=self.unapplied_settings,
+            own_settings=self.own_settings,
             trusts_network=trusts_network(),
             failing_jobs=self._tasks.jobs.failing(),
             subset_totals=self._traffic.subset_totals.rows(),

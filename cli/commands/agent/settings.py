@@ -6,8 +6,9 @@ import json
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.errors import UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import echo, print_json, print_table
+from cli.terminal.output import echo, name_list, note, print_json, print_table
 
 if TYPE_CHECKING:
     from node.api.client.results import EffectiveSetting
@@ -53,15 +54,44 @@ def set_setting(args: Args) -> None:
     """Change a setting on all nodes of the datacenter.
 
     The cluster owns the default policies, the DNS domain and the heartbeat timings. A node whose own configuration
-    has a value keeps it, and `lictor status` reports that.
+    has a value keeps it. This command names those nodes, and so does `lictor status`.
     """
     name, value = args.positional
     api = Api.of(args)
     api.require_own_datacenter()
     result = api.operator.set_setting(name, value)
+    keepers, doubts = _other_values(api, result["Name"], result["Value"])
     if args.boolean("json"):
-        print_json(result)
-        return
-    echo(f"{result['Name']} is {'now' if result['Changed'] else 'already'} {result['Value']}")
-    when = "when they restart" if result["NeedsRestart"] else "within seconds"
-    echo(f"Agents without a value of their own apply it {when}. To see those that have not: lictor status")
+        print_json({**result, "OwnValues": keepers})
+    else:
+        scope = ", except on the nodes below" if keepers else ""
+        echo(f"{result['Name']} is {'now' if result['Changed'] else 'already'} {result['Value']}{scope}")
+        when = "when they restart" if result["NeedsRestart"] else "within seconds"
+        echo(f"Agents without a value of their own apply it {when}. To see those that have not: lictor status")
+    for own in sorted(set(keepers.values())):
+        nodes = name_list([node for node, kept in keepers.items() if kept == own])
+        note(
+            f"Warning: on {nodes}, it stays {own}, because their own configuration sets that. There, "
+            "`lictor settings list` shows where. Remove it, and reload or restart the agent"
+        )
+    for doubt in doubts:
+        note(f"Note: cannot tell which nodes keep another value, because {doubt}")
+
+
+def _other_values(api: Api, name: str, value: str) -> tuple[dict[str, str], list[str]]:
+    """Return the nodes whose files keep another value, with that value, and the reasons why there may be more."""
+    try:
+        response = api.mesh.traffic().send()
+    except UserFacingError as error:
+        return {}, [f"their reports cannot be read: {error}"]
+    traffic = response.json()
+    if "OwnSettings" not in traffic:
+        return {}, ["the servers run an older release"]
+    own = {row["Node"]: row["Values"] for row in traffic["OwnSettings"]}
+    keepers = {node: values[name] for node, values in own.items() if values and values.get(name, value) != value}
+    doubts = []
+    if unknown := [*traffic["Silent"], *(node for node, values in own.items() if values is None)]:
+        doubts.append(f"there is no report of the settings on {name_list(sorted(unknown))}")
+    if response.is_filtered:
+        doubts.append("the token may not read everything")
+    return keepers, doubts

@@ -1258,6 +1258,7 @@ class MeshTraffic(TypedDict):
     KubernetesServices: NotRequired[list[Figures]]
     Latencies: NotRequired[list[ServiceLatency]]
     LossyLinks: NotRequired[list[LinkLoss]]
+    OwnSettings: NotRequired[list[OwnSettings]]
     Pairs: list[PairTraffic]
     Processes: NotRequired[list[NodeProcessStatus]]
     Sidecars: list[ProxyState]
@@ -1418,6 +1419,13 @@ class OpenCalls(TypedDict):
     Connections: dict[str, int]
     Requests: dict[str, int]
     Activity: int
+
+
+class OwnSettings(TypedDict):
+    """`node.api.http.responses.mesh.OwnSettings`."""
+
+    Node: NotRequired[str]
+    Values: NotRequired[dict[str, str] | None]
 
 
 class PairTraffic(TypedDict):

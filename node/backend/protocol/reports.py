@@ -234,6 +234,8 @@ class AgentTraffic(_Row, frozen=True):
     """The calls of its proxies to each named subset, from ``since`` on."""
     processes: tuple[ProcessStatus, ...] = ()
     lossy_links: tuple[LossyLink, ...] = ()
+    own_settings: dict[str, str] | None = None
+    """Its files' values for settings that the cluster owns, which take precedence. None from agents of 0.13.0."""
 
 
 class AgentProbeRequest(_Row, frozen=True):

@@ -74,6 +74,9 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
         "UnappliedSettings": [
             {"Node": node, "Setting": key} for node, report in reports for key in report.unapplied_settings
         ],
+        "OwnSettings": [
+            {"Node": node, "Values": report.own_settings} for node, report in reports if report.own_settings != {}
+        ],
         "DifferingSettings": differences(
             {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
         ),

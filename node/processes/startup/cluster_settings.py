@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from node.backend.interface import Backend
 from node.config.resolve import Configuration
 from node.config.settings import ClusterConfig, NodeConfig
-from node.config.shared import known, offers, shared_values, with_cluster
+from node.config.shared import is_overridden, known, offers, shared_values, with_cluster
 from node.errors import NodeError
 from node.host.directory import StateDirectory
 from node.host.files import read_json_file, update_private
@@ -56,6 +56,12 @@ class SettingsFollower:
         """Return the settings in which a running node differs from the cluster."""
         values = shared_values(config, node)
         return tuple(key for key, row in known(self.settings).items() if values[key] != row.field_value)
+
+    def own_values(self) -> dict[str, str]:
+        """Return the values in the node's files that take precedence over the cluster's."""
+        local = self._installation.local
+        values = shared_values(local.cluster, local.node)
+        return {key: value for key, value in values.items() if is_overridden(local, key, self.settings)}
 
     def reload(self, local: Configuration) -> None:
         """Take note of the node's reloaded configuration."""

@@ -132,6 +132,7 @@ class FilteredTraffic(MeshView):
             "UnappliedSettings": [
                 row for row in value.get("UnappliedSettings", ()) if self._may_read("node", row["Node"])
             ],
+            "OwnSettings": [row for row in value.get("OwnSettings", ()) if self._may_read("node", row["Node"])],
             "DifferingSettings": [
                 row for row in value.get("DifferingSettings", ()) if self._may_read("node", row["Node"])
             ],

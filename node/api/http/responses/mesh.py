@@ -76,6 +76,14 @@ class UnappliedSetting(TypedDict):
     Setting: str
 
 
+class OwnSettings(TypedDict):
+    """The values in an agent's files that take precedence over the cluster's settings."""
+
+    Node: str
+    Values: dict[str, str] | None
+    """Null if the agent does not report them."""
+
+
 class DifferingSetting(TypedDict):
     """An access setting in which an agent differs from the strictest server."""
 
@@ -128,6 +136,7 @@ class MeshTraffic(TypedDict):
     Egress: NotRequired[list[EgressRow]]
     ExpiringTokens: NotRequired[list[ExpiringToken]]
     UnappliedSettings: NotRequired[list[UnappliedSetting]]
+    OwnSettings: NotRequired[list[OwnSettings]]
     DifferingSettings: NotRequired[list[DifferingSetting]]
     DeniedLookups: NotRequired[list[DeniedLookup]]
     FailingJobs: NotRequired[list[FailingJob]]
