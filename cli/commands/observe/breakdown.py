@@ -34,6 +34,15 @@ def _has_instances(api: Api, service: str) -> bool:
     return bool(api.health.proxies(service).fetch() or api.health.service(service).fetch())
 
 
+def require_visible(api: Api, service: str) -> None:
+    """Raise CliError if ACLs may be the reason why a service seems to have no instance or no sidecar."""
+    if api.health.proxies(service).send().is_filtered or api.health.service(service).send().is_filtered:
+        raise CliError(
+            f"the token may hide the instances of {display_name(service)!r}. To see them, it needs service:read on "
+            "the service and its sidecars, and node:read on their nodes"
+        )
+
+
 def breakdowns(api: Api, service: str) -> Iterator[ServiceBreakdown]:
     """Yield a service's current breakdown every second."""
     while True:
@@ -45,6 +54,7 @@ def complete_breakdown(api: Api, service: str) -> ServiceBreakdown:
     """Wait until all proxies have reported. Raises CliError if the service has neither calls nor instances."""
     breakdown = next(item for item in breakdowns(api, service) if not item["Pending"])
     if not (breakdown["Subsets"] or "@" in service or _has_instances(api, service)):
+        require_visible(api, service)
         raise CliError(f"{display_name(service)!r} has no instance and no calls. See: lictor top")
     return breakdown
 

@@ -6,6 +6,7 @@ import json
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.commands.observe.breakdown import require_visible
 from cli.commands.observe.monitor import split_lines
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
@@ -35,6 +36,7 @@ def tap(args: Args) -> int:
     api = Api.of(args)
     service = args.positional[0]
     if not api.health.proxies(service).fetch():
+        require_visible(api, service)
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
         )

@@ -100,6 +100,36 @@ def test_a_joined_host_takes_further_files_and_follows_its_server(server: SetUpH
     assert all("@message" in json.loads(line) for line in (host.home / "log").read_text().splitlines())
 
 
+def test_set_names_the_nodes_that_keep_their_own_value(server: SetUpHost, tmp_path: Path) -> None:
+    host = SetUpHost(tmp_path / "keeper")
+    name = "default_intention_policy"
+    flags = f"agent {host.flags} -data-dir {host.directory} -token-file {server.home}/join.token -set {name}=allow"
+    access = ("-http-addr", server.api().address, "-token-file", f"{server.directory}/tokens/management")
+
+    def keepers(value: str) -> list[str]:
+        words = [*server.program, "settings", "set", "-json", *access, name, value]
+        return list(json.loads(subprocess.check_output(words))["OwnValues"].values())
+
+    with agent(server, host, ROOT, flags.split()):
+        wait_until(lambda: keepers("deny") == ["allow"])
+        words = [*server.program, "settings", "set", *access, name, "deny"]
+        done = subprocess.run(words, capture_output=True, text=True, check=True)
+        assert "is already deny, except on the nodes below" in done.stdout
+        assert "it stays allow" in done.stderr
+
+
+def test_a_team_token_that_hides_the_instances_is_blamed(server: SetUpHost) -> None:
+    api = server.api(server.token("management"))
+    api.put("/v1/agent/service/register", {"Name": "shop", "Port": 1, "Connect": {"SidecarService": {}}})
+    api.put("/v1/acl/policy", {"Name": "shop", "Rules": 'service "shop" { policy = "write" }'})
+    token = api.put("/v1/acl/token", {"Policies": [{"Name": "shop"}]}).json()["SecretID"]
+    for words in (["tap"], ["top", "-once"]):
+        program = [*server.program, *words, "-http-addr", api.address, "-token", token, "shop"]
+        done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+        assert "the token may hide the instances of 'shop'" in done.stderr
+    api.put("/v1/agent/service/deregister/shop")
+
+
 def test_a_sidecar_and_its_workers_log_json(server: SetUpHost) -> None:
     flags = f"-http-addr {server.api().address} -token-file {server.directory}/tokens/management"
     sidecar = {"Port": free_ports(1)[0]}
