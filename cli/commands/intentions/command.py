@@ -15,10 +15,11 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.entry_warnings import print_warnings
 from cli.api.undo_hint import undoable
 from cli.commands.intentions import observed as intentions_seen
+from cli.commands.intentions.conditions import condition_lines
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import lower_keys, read_object
-from cli.terminal.output import Styled, called_as_consul, echo, note, print_table
+from cli.terminal.output import Styled, called_as_consul, echo, note, one_line, print_table
 from cli.terminal.rows import print_if_json
 from raftstate.model import reason_codes as reasons
 from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
@@ -367,6 +368,17 @@ def format_action(row: IntentionRow) -> str:
     return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{extra}" + _on_ports(row.get("Ports"))
 
 
+def _action_heading(row: IntentionRow) -> str:
+    if row.get("Permissions"):
+        return "by permissions" + _on_ports(row.get("Ports"))
+    return format_action(row)
+
+
+def _print_conditions(row: IntentionRow) -> None:
+    for line in condition_lines(row):
+        echo(f"  {one_line(line)}")
+
+
 def _side(row: IntentionRow, side: str) -> tuple[str, str, str]:
     """Return the name, the service of an instance, and the peer of the ``Source`` or the ``Destination``."""
     if side == "Source":
@@ -422,7 +434,8 @@ def get(args: Args) -> None:
         return
     echo(f"Source:       {format_side(row, 'Source')}")
     echo(f"Destination:  {format_side(row, 'Destination')}")
-    echo(f"Action:       {format_action(row)}")
+    echo(f"Action:       {_action_heading(row)}")
+    _print_conditions(row)
     for key in ("Description", "ID", "Precedence", "CreatedAt", "UpdatedAt"):
         if row.get(key):
             echo(f"{key + ':':<13} {row[key]}")
@@ -479,7 +492,8 @@ def match(args: Args) -> None:
     if not result.get(name):
         note(f"No intention has {name!r} or * as its {by}. To list all intentions: lictor intentions list")
     for row in result.get(name) or ():
-        echo(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
+        echo(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({_action_heading(row)})")
+        _print_conditions(row)
 
 
 commands |= intentions_seen.commands
