@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import uuid
+from collections.abc import Collection
 from typing import Any
 
 import msgspec
@@ -19,6 +20,7 @@ from raftstate.model.wire import Wire
 from raftstate.state import entry_fields, entry_jwt, intentions
 from raftstate.state.commands import UpsertIntention
 from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwt, EntryJwts
+from raftstate.state.instance_allows import contradiction
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.levels import level_of
 from raftstate.state.names import require_meta, require_service_name
@@ -66,22 +68,12 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         )
     written_keys, keeps_order = set(), level_of(step.store) > 0
     for number, source in enumerate(parsed_entry.sources):
-        row = Intention(
-            source.name,
-            name,
+        row = msgspec.structs.replace(
+            _intention_of(step.store, name, parsed_entry, source),
             id=_new_id(step, name, number),
-            description=source.description,
-            source_ns=source.namespace,
-            source_type=source.type,
-            action=source.action,
-            permissions=source.permissions or (),
             position=number + 1 if keeps_order else 0,
-            meta=parsed_entry.meta,
-            source_peer=source.peer if level_of(step.store) > 1 else "",
-            ports=source.ports or msgspec.UNSET,
         )
         command = UpsertIntention(row, resolve=False)
-        row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
         if owns_fields:
             row = _with_own_meta(step.store, row)
         key = intention_key(intentions.put(step, command, row))
@@ -107,6 +99,42 @@ def _with_own_meta(store: Store, row: Intention) -> Intention:
     old = store.intentions.rows.get(intention_key(row))
     own = {} if old is None else entry_fields.own_meta(store, old)
     return msgspec.structs.replace(row, meta=own) if own else row
+
+
+def _intention_of(store: Store, name: str, entry: _Entry, source: _Source) -> Intention:
+    """Return the validated intention for one of an entry's sources."""
+    row = Intention(
+        source.name,
+        name,
+        description=source.description,
+        source_ns=source.namespace,
+        source_type=source.type,
+        action=source.action,
+        permissions=source.permissions or (),
+        meta=entry.meta,
+        source_peer=source.peer if level_of(store) > 1 else "",
+        ports=source.ports or msgspec.UNSET,
+    )
+    return with_jwt(intentions.resolve_intention(store, row, resolve=False), source.jwt or entry.jwt)
+
+
+def instance_problem(
+    store: Store, name: str, entry: dict[str, Any], cas_index: int | None, exempt_ids: Collection[str]
+) -> str:
+    """Return why an allow for an instance forbids writing an entry, which is empty for a deletion; or ``""``.
+
+    This is checked before a write is logged. ``exempt_ids``: the intentions that the same write changes or deletes.
+    """
+    rows = store.intentions.by_watch.get(("intention-destination", name, WILDCARD), {}).values()
+    to_instances = [row for row in rows if row.id not in exempt_ids]
+    if not to_instances or cas_index not in (None, _modify_index(store, name)):
+        return ""
+    try:
+        parsed = msgspec.convert(entry, _Entry)
+        after = [_intention_of(store, name, parsed, source) for source in parsed.sources]
+    except (msgspec.ValidationError, Refused):
+        return ""  # the write itself reports that
+    return contradiction(name, _rows(store, name), after, to_instances)
 
 
 def delete(step: Step, name: str, cas_index: int | None) -> bool:

@@ -10,14 +10,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from raftstate.model.rows.acl import ANONYMOUS_ID, NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.rows.acl import expired as has_expired
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.cluster_settings import ClusterSetting
 from raftstate.model.rows.hosts import Host, host_id_in, host_pattern, is_expulsion_reason
-from raftstate.model.rows.intention import ALLOW, DENY, Intention, as_written, display_action
+from raftstate.model.rows.intention import ALLOW_ALL, DENY, DENY_ALL, Intention, rule_of
 from raftstate.model.wire import Wire
 from raftstate.state.intentions import sides_of
 
@@ -212,25 +211,14 @@ def intentions(
     repeats = []
     for row in current:
         saved_row = before.pop(sides_of(row), None)
-        old = _rule_of(saved_row) if saved_row is not None else None
-        new = _rule_of(row)
-        if old != new and new != _ALLOW_ALL and old != _DENY_ALL and divergence.is_unseen(row.modify_index):
+        old = rule_of(saved_row) if saved_row is not None else None
+        new = rule_of(row)
+        if old != new and new != ALLOW_ALL and old != DENY_ALL and divergence.is_unseen(row.modify_index):
             repeats.append(_create(row, has_ports=old is not None and bool(old.ports)))
     if has_deletions:
-        deleted = [pair for pair, row in before.items() if _rule_of(row).action != DENY and divergence.was_known(row)]
+        deleted = [pair for pair, row in before.items() if rule_of(row).action != DENY and divergence.was_known(row)]
         repeats += [Repeat("intentions delete", _pair_flags(*pair), _pair_name(*pair)) for pair in deleted]
     return repeats
-
-
-def _rule_of(row: Intention) -> Intention:
-    """Return only what decides about calls, in the same form for a stored intention and one from the API."""
-    row = as_written(row)
-    permissions = tuple(replace(item, action=display_action(item.action)) for item in row.permissions)
-    return Intention("", "", action=display_action(row.action), permissions=permissions, jwt=row.jwt, ports=row.ports)
-
-
-_ALLOW_ALL = Intention("", "", action=ALLOW)
-_DENY_ALL = Intention("", "", action=DENY)
 
 
 def _create(row: Intention, *, has_ports: bool) -> Repeat:

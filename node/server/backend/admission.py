@@ -26,7 +26,7 @@ from raftstate.entries.plan_limits import size_problem
 from raftstate.model.rows.intention import Intention
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
-from raftstate.state import config_entries, intentions
+from raftstate.state import config_entries, intentions, service_intentions
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.store import Store
 
@@ -57,6 +57,7 @@ class Admission:
             command: AdmissibleCommand = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
+        _require_no_contradiction(self._store(), command)
         if (check := _LimitCheck(self._store(), command, self._compiler)).is_needed:
             await VALIDATION.run(check.run)
         admitted = await self._keys.admit(command)
@@ -65,14 +66,45 @@ class Admission:
 
 def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
     """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
+    _require_no_contradiction(store, command)
     _LimitCheck(store, command, store.config_entries.listeners).run()
+
+
+def _changes_of(command: AdmissibleCommand) -> list[Any]:
+    return [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+
+
+def _require_no_contradiction(store: Store, command: AdmissibleCommand) -> None:
+    """Reject a change of a ``service-intentions`` entry that an allow for an instance would override unseen."""
+    changes = _changes_of(command)
+    entries = [
+        item
+        for item in changes
+        if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry) and item.kind == INTENTIONS
+    ]
+    exempt_ids = set(_intention_ids(store, changes)) if entries else set()
+    for change in entries:
+        entry = change.entry if isinstance(change, c.SetConfigEntry) else {}
+        if problem := service_intentions.instance_problem(store, change.name, entry, change.cas_index, exempt_ids):
+            raise Refused(INVALID, problem)
+
+
+def _intention_ids(store: Store, changes: list[Any]) -> Iterator[str]:
+    """Yield the IDs of the stored intentions that are written or deleted one by one."""
+    for change in changes:
+        if isinstance(change, c.UpsertIntention) and (row := _stored_intention(store, change)):
+            yield row.id
+        elif isinstance(change, c.DeleteIntention) and change.id:
+            yield change.id
+        elif isinstance(change, c.DeleteIntention):
+            yield from (row.id for row in intentions.find_exact(store, change.source, change.destination))
 
 
 class _LimitCheck:
     """Checks the size of a write. Only the constructor reads the store, so :meth:`run` can be called in a thread."""
 
     def __init__(self, store: Store, command: AdmissibleCommand, compiler: ListenerCompiler) -> None:
-        self._changes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+        self._changes = _changes_of(command)
         self._written = [
             (change, config_entries.get(store, change.kind, change.name).value)
             for change in self._changes
