@@ -26,6 +26,8 @@ def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]
 RULES: tuple[Rule, ...] = (_services_that_fail_their_checks,)
 
 NOTES: tuple[str, ...] = (
+    "A service-intentions entry cannot be changed or deleted while an allow for one instance contradicts it.",
+    "With -detailed-exitcode, every error exits with 1.",
     "An instance that fails a check, or has not passed its TTL check yet, gets no calls even if it is the only one.",
     "An app that returns beside a running sidecar may wait a fifth of its downtime for calls, at most one interval.",
     "Automatic upstream ports skip those of a stopped sidecar, until its instance is deregistered.",
