@@ -44,6 +44,21 @@ async def test_the_first_line_names_the_cause(stand: Stand) -> None:
         await _on_other_hosts(stand)
 
 
+async def _with_one_stricter_instance(stand: Stand) -> None:
+    """It comes after more instances than are probed."""
+    ids = [f"api-{number}" for number in range(20, 40)]
+    for id in ids:
+        await stand.node.put("/v1/agent/service/register", {"Name": "api", "ID": id, "Port": 9})
+    asked = ("web", "api", "-path", "/v1/x")
+    await stand.allow(f"api:{ids[-1]}", Permissions=[{"Action": "allow", "HTTP": {"PathExact": "/"}}])
+    await stand.expect("denied", f"GET /v1/x is denied by the permissions of intention web => api:{ids[-1]}", *asked)
+    await stand.allow(f"api:{ids[-1]}", Action="deny")
+    await stand.expect("denied", f"denied by intention web => api:{ids[-1]}", *asked)
+    await stand.allow(f"api:{ids[-1]}")
+    for id in ids:
+        await stand.node.put(f"/v1/agent/service/deregister/{id}")
+
+
 async def _with_both_sidecars(stand: Stand) -> None:
     put = stand.node.put
     rest = await stand.expect("denied", "no intention allows web to call api", "web", "api")
@@ -66,6 +81,7 @@ async def _with_both_sidecars(stand: Stand) -> None:
     asked = ("web", "api", "-method", "DELETE", "-path", "/v1/x")
     await stand.expect("denied", "DELETE /v1/x is denied by the permissions of intention web => api", *asked)
     await stand.expect("nothing", "nothing is blocking calls", "web", "api", "-path", "/v1/x")
+    await _with_one_stricter_instance(stand)
 
     await _with_an_older_callee(stand, [{**reading, "JWT": {"Providers": [{"Name": "login"}]}}])
 
