@@ -93,7 +93,7 @@ _INACTIVE = {
     "disable-host-node-id": "no effect: the node ID is never derived from the host",
     "disable-keyring-file": "no effect: there is no gossip keyring",
     "rejoin": "no effect: an agent always rejoins when it is started",
-    "segment": "no effect: there are no network segments",
+    "segment": "not supported: there are no network segments",
     **dict.fromkeys(
         ("default-query-time", "max-query-time"), "no effect: each blocking query sets its own wait time"
     ),
@@ -101,7 +101,8 @@ _INACTIVE = {
     **dict.fromkeys(("protocol", "raft-protocol"), "no effect: there is no protocol version to choose"),
     **dict.fromkeys(("serf-lan-bind", "serf-wan-bind"), "no effect: the join ports listen on the -bind address"),
     **dict.fromkeys(
-        ("serf-lan-allowed-cidrs", "serf-wan-allowed-cidrs"), "no effect: restrict joins by address with a firewall"
+        ("serf-lan-allowed-cidrs", "serf-wan-allowed-cidrs"),
+        "not supported: restrict joins with a firewall",
     ),
     **dict.fromkeys(("ui", "ui-dir"), "no effect: the built-in web UI is always served at /ui"),
 }

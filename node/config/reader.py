@@ -193,6 +193,15 @@ def domain(table: TableReader, key: str, default: str) -> str:
     return value
 
 
+def file_mode(table: TableReader, key: str, default: str) -> str:
+    """A file's permissions, in octal."""
+    value = text(table, key, default)
+    if not re.fullmatch(r"0*[0-7]{1,4}", value):
+        table.add_error(key, f'must be permissions in octal, like "0660", not {value!r}')
+        return default
+    return value
+
+
 def proxy_url(table: TableReader, key: str, default: str) -> str:
     """An optional HTTP proxy URL."""
     value = text(table, key, default)

@@ -11,6 +11,8 @@ from functools import cache
 from pathlib import Path
 
 PATH_BYTES_MAX = 107
+ON_AGENT_SOCKET = "lictor.agent_socket"
+"""The key in the metadata of an Envoy that uses an `xds_socket`, and so runs on the agent's host."""
 
 
 def socket_address(path: Path) -> str:
@@ -18,6 +20,11 @@ def socket_address(path: Path) -> str:
     if len(os.fsencode(path)) <= PATH_BYTES_MAX:
         return str(path)
     return f"/proc/self/fd/{_descriptor_of(path.parent)}/{path.name}"
+
+
+def xds_socket(api_socket: Path) -> Path:
+    """Return the socket on which an agent serves xDS to the users of one of its API's sockets."""
+    return api_socket.with_name(f"{api_socket.name}.xds")
 
 
 @cache

@@ -6,7 +6,7 @@ import socket
 import time
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from node.host.host_socket import socket_address
 from raftstate.model.values.address import host_port, is_ip
@@ -71,13 +71,36 @@ def prepare_for_queries(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
 
 
-def unix_socket(path: Path, mode: int) -> socket.socket:
+class Owner(NamedTuple):
+    """The names or IDs of a file's user and group. An empty one stays as it is."""
+
+    user: str = ""
+    group: str = ""
+
+
+OWN_USER = Owner()
+
+
+def unix_socket(path: Path, mode: int, owner: Owner = OWN_USER) -> socket.socket:
     """Return a new listening Unix socket. Its file appears only once it has these permissions. Raises OSError."""
     temporary = path.with_name(f"{path.name}.new")
     temporary.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as sock:
         sock.bind(socket_address(temporary))
         temporary.chmod(mode)
+        if owner != OWN_USER:
+            _change_owner(temporary, owner)
         sock.listen(BACKLOG)
         temporary.replace(path)
         return sock.dup()
+
+
+def _change_owner(path: Path, owner: Owner) -> None:
+    import shutil  # few agents need it, and this module is loaded before the ports are bound
+
+    user, group = (int(name) if name.isdecimal() else name or -1 for name in owner)
+    try:
+        shutil.chown(path, user, group)
+    except (LookupError, OverflowError, OSError) as error:
+        path.unlink()
+        raise OSError(f"the socket {path.with_suffix('')} cannot be given to {':'.join(owner)}: {error}") from None

@@ -130,7 +130,7 @@ def _store(parsed: ParsedConfig, name: str, value: Any) -> None:
     if not _has_kind(key.kind, value):
         parsed.add_error(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
         return
-    if key.handling in ("copied", "read", "read in part"):
+    if key.handling in ("copied", "read", "read in part", "restricting"):
         parsed.values[name] = value
     if key.handling in ("read in part", "ignored") and value not in key.harmless:
         parsed.ignore(name, key.text)

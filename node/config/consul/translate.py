@@ -21,6 +21,7 @@ from node.config.consul.joining import read_addresses, read_joining
 from node.config.consul.keys import KEYS
 from node.config.consul.limits import read_limits
 from node.config.consul.parsed_config import ParsedConfig, classify_keys
+from node.config.consul.tls_versions import read_tls_versions
 from node.config.node_name import default_node_name
 from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loopback, name_problem
 from node.config.trusted_network import ADVICE
@@ -106,6 +107,8 @@ class _Translation:
         issued_by_node_ca = self._https()
         self._peering_port()
         self._grpc_tls()
+        for target, origin, version in read_tls_versions(parsed):
+            self._set(target, origin, version)
         self._acls()
         self._size_limits()
         for target, origin, value in read_limits(parsed, is_server=self._server):

@@ -9,6 +9,8 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import PkiError
 from node.security.tls.pem_files import KeyPair, read_key_pair, trust_file
 
+_VERSIONS = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
+
 
 class AlertingTls(ssl.SSLObject):
     """The server side of a TLS connection that sends an alert if the client certificate is missing or rejected.
@@ -50,7 +52,7 @@ def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = AlertingTls
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # for older Consul clients
+    context.minimum_version = _VERSIONS[node.https_tls_min_version]
     if has_https_certificate(node):
         https_key_pair(node).load_into(context)
     if node.https_client_ca_file:
@@ -65,7 +67,7 @@ def https_context(node: NodeConfig) -> ssl.SSLContext:
 def grpc_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the TLS context for xDS. Envoy authenticates with a token, not a certificate. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.minimum_version = _VERSIONS[node.grpc_tls_min_version]
     context.set_alpn_protocols(["h2"])
     if has_certificate(node):
         grpc_key_pair(node).load_into(context)

@@ -97,7 +97,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("PUT /v1/operator/raft/transfer-leader", "", None, OP_W),
     ("GET /v1/operator/raft/rollbacks", "", None, ACL_W),
     ("PUT /v1/operator/raft/take-hosts", "", None, OP_W),
-    ("PUT /v1/operator/join-token", "", {"Role": "client"}, OP_W + '\nacl = "write"'),
+    ("PUT /v1/operator/join-token", "", {"Role": "client"}, f"{OP_W} {ACL_W}"),
     ("GET /v1/operator/federation", "/v1/operator/federation", None, 'operator = "read"'),
     ("PUT /v1/operator/federation/promote", "/v1/operator/federation/promote", None, OP_W),
     ("PUT /v1/operator/federation/replicate", "/v1/operator/federation/replicate", None, OP_W),

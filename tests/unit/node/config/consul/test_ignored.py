@@ -13,7 +13,7 @@ from tests.support.consul.agent_files import agent_of
 @pytest.mark.parametrize(
     ("config", "key"),
     [
-        ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "serf_lan_allowed_cidrs"),
+        ({"token_dirs": ["/etc/vault"]}, "token_dirs"),
         ({"acl": {"enabled": True, "down_policy": "allow"}}, "acl.down_policy"),
         ({"acl_down_policy": "allow"}, "acl.down_policy"),
         ({"acl": {"default_policy": "deny"}}, "acl.default_policy"),

@@ -39,7 +39,7 @@ def service(text: str) -> str:
         ('connect { ca_config { RootPKIPath = "pki" } }', "connect.ca_config.RootPKIPath"),
         ('telemetry { statsd_address = "a:1" }', "metrics are not pushed"),
         ('telemetry { "disable_compat_1.9" = true }', "telemetry.disable_compat_1.9"),
-        ('tls_min_version = "tls13"', "tls.defaults.tls_min_version has no effect"),
+        ('tls_min_version = "tls13" tls_cipher_suites = "a"', "the listeners require TLS 1.3"),
         ('http_config { response_headers { A = "b" } }', "the API adds no headers"),
         ('primary_gateways = ["a"]', "Set retry_join_wan"),
         ("dns_config { udp_answer_limit = 0 }", "out of range, so 1 is used"),

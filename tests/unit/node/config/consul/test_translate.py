@@ -318,7 +318,6 @@ def test_settings_that_consul_starts_with_are_accepted() -> None:
             "acl_enforce_version_8": True,
             "ports": {"https": 8501},
             "limits": {"http_max_conns_per_client": -1},
-            "segments": [{"name": "a"}],
             "connect": {"ca_config": {"cluster_id": cluster_id}},
         }
     )
