@@ -15,10 +15,12 @@ from cli.api.connection import setting
 from cli.api.own_agent import flag_values, needs_own_agent
 from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.startup import retrying_api
+from cli.commands.connect.xds_socket import reachable_xds_socket
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Command, Flag, duration, port
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
+from node.host.host_socket import ON_AGENT_SOCKET
 from node.host.installation import envoy_install_command
 from node.host.network_identity import NETWORK_METADATA_KEY, network_identity
 from node.host.pipes import rereadable
@@ -359,7 +361,10 @@ def envoy(args: Args) -> int:
         return gateway_as_consul(args, kind)
     registration, mesh_address, stays_registered, startup = sidecar_registration(api, args)
     ca_pem = grpc_ca(args)
-    agent = grpc_address(api, args.text("grpc-addr"), tls=bool(ca_pem))
+    print_only = args.boolean("bootstrap")
+    # A printed bootstrap may be for a container or another user, who cannot reach the socket.
+    xds_path = "" if print_only or ca_pem or args.text("grpc-addr") else reachable_xds_socket(api)
+    agent = xds_path or grpc_address(api, args.text("grpc-addr"), tls=bool(ca_pem))
     if args.boolean("no-central-config"):
         config = settings_of(registration["Proxy"]["Config"])
     else:
@@ -372,7 +377,6 @@ def envoy(args: Args) -> int:
         cert_file=args.text("prometheus-cert-file"),
         key_file=args.text("prometheus-key-file"),
     )
-    print_only = args.boolean("bootstrap")
     admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
     _warn_of_ignored_keys(registration, config)
     datacenter = api.agent.service(registration["Proxy"]["DestinationServiceID"]).fetch().get("Datacenter", "")
@@ -384,6 +388,8 @@ def envoy(args: Args) -> int:
 
     # Only now is it known where Envoy runs. A printed bootstrap may be for a container.
     envoy_config["node"]["metadata"][NETWORK_METADATA_KEY] = network_identity()
+    if xds_path:
+        envoy_config["node"]["metadata"][ON_AGENT_SOCKET] = True
     return run_envoy(
         EnvoyPlan(
             binary=find_binary(args.text("envoy-binary")),
@@ -404,6 +410,7 @@ _DETAILS = """
 Envoy gets all its configuration from the agent over xDS (delta ADS, gRPC on port 8502): listeners, upstreams and
 their instances, certificates, and intentions as RBAC rules. It interoperates with Lictor's built-in sidecar, and
 uses the same ports and flags as lictor connect. Arguments after -- are passed to Envoy, and replace the defaults.
+If this command reaches the agent through a Unix socket, Envoy uses the xDS socket beside it.
 
 -bootstrap only prints the bootstrap configuration. Use it with Envoy 1.39.1 or later, and pass --drain-time-s 1.
 With -gateway, it prints a file for lictor gateway -bootstrap-file instead.
