@@ -18,6 +18,7 @@ from cli.commands.upgrade import (
     changes_0_12,
     changes_0_13,
     changes_0_14,
+    changes_0_14_hosts,
 )
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
@@ -35,7 +36,7 @@ RULES = {
     "0.11.0": changes_0_11.RULES,
     "0.12.0": changes_0_12.RULES,
     "0.13.0": changes_0_13.RULES,
-    "0.14.0": changes_0_14.RULES,
+    "0.14.0": changes_0_14.RULES + changes_0_14_hosts.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
@@ -46,7 +47,7 @@ NOTES = {
     "0.11.0": changes_0_11.NOTES,
     "0.12.0": changes_0_12.NOTES,
     "0.13.0": changes_0_13.NOTES,
-    "0.14.0": changes_0_14.NOTES,
+    "0.14.0": changes_0_14.NOTES + changes_0_14_hosts.NOTES,
 }
 
 

@@ -12,6 +12,7 @@ from node.config.consul.definitions import ConfiguredCheck, ConfiguredService
 from node.config.resolve import Rank, Source, flattened
 
 ORIGIN = "flags or Consul's files"
+DEFAULT_ORIGIN = "as Consul would set it"
 
 
 class RpcTls(msgspec.Struct, frozen=True):
@@ -130,6 +131,6 @@ class ConsulAgent(Definitions):
         values = flattened(self.tables)
         chosen = {key: value for key, value in values.items() if self.origins[key] in self.given}
         return (
-            Source(Rank.DEFAULT, "as Consul would set it", values, self.origins),
+            Source(Rank.DEFAULT, DEFAULT_ORIGIN, values, self.origins),
             Source(Rank.CHOSEN, ORIGIN, chosen, self.origins),
         )
