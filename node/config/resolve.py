@@ -27,6 +27,8 @@ class Rank(IntEnum):
     CHOSEN = 4
     MOVED = 5
     """The address that has replaced one that the host no longer has."""
+    IMPOSED = 6
+    """What the servers enforce, so that a client agent must enforce it too."""
 
 
 class Source(msgspec.Struct, frozen=True):

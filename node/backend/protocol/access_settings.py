@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -35,16 +35,21 @@ def differences(agents: Mapping[str, AccessDefaults]) -> list[dict[str, str]]:
     servers = [agent for agent in agents.values() if agent.is_server]
     if not servers:
         return []
-    strictest = AccessDefaults(
+    expected = strictest(servers)
+    return [
+        {"Node": node, "Setting": setting, "Value": value}
+        for node, agent in sorted(agents.items())
+        for setting, value in differing(agent, expected)
+    ]
+
+
+def strictest(servers: Collection[AccessDefaults]) -> AccessDefaults:
+    """Return the strictest value of each setting among some servers."""
+    return AccessDefaults(
         True,
         max((server.acl_policy for server in servers), key=_strictness),
         max((server.intention_policy for server in servers), key=_strictness),
     )
-    return [
-        {"Node": node, "Setting": setting, "Value": value}
-        for node, agent in sorted(agents.items())
-        for setting, value in differing(agent, strictest)
-    ]
 
 
 def _strictness(policy: str) -> tuple[bool, bool]:
@@ -65,8 +70,8 @@ def describe(setting: str, value: str) -> tuple[str, str]:
     """Return the effect of an agent's differing setting, and the remedy."""
     if setting == ACL_ENABLED:
         return (
-            "ACLs are disabled, although a server has them enabled. Tokens are ignored there: a client agent lets "
-            "anyone read all but KV entries and tokens, and a server allows every request",
+            "ACLs are disabled, although a server has them enabled. Tokens are ignored there: a server allows "
+            "every request, and its client agents, like those of 0.13.0, let anyone read the catalog",
             "enable ACLs in the agent's configuration (acl_enabled, or Consul's acl.enabled), and restart it",
         )
     remedy = f"run `lictor settings set {setting} VALUE`, and remove other values from the agents' configurations"

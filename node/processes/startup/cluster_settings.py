@@ -2,6 +2,8 @@
 
 Heartbeats announce the settings' version. The node then reads them from the leader, so that a server which has fallen
 behind cannot take a change back.
+
+A client agent also keeps a copy of its servers' access settings; see `node.config.servers_access`.
 """
 
 from __future__ import annotations
@@ -14,7 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from node.backend.interface import Backend
+from node.backend.protocol.access_settings import AccessDefaults
 from node.config.resolve import Configuration
+from node.config.servers_access import ACL_POLICY, has_imposed_acls, with_servers_acls, with_servers_intentions
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.shared import is_overridden, known, offers, shared_values, with_cluster
 from node.errors import NodeError
@@ -43,6 +47,9 @@ class SettingsFollower:
         self._announced_version = self._saved_version
         self._own = shared_values(config, node) if node.is_server else {}
         self._offered = read_json_file(self._files.offered_settings, dict[str, str]) or {}
+        self._saved_access = None if node.is_server else read_json_file(self._files.servers_access, AccessDefaults)
+        if installation.servers_access is None and not node.is_server:
+            installation.servers_access = self._saved_access or installation.access_at_join()
         self._wake = asyncio.Event()
         self._log = LimitedLog(log)
 
@@ -50,12 +57,22 @@ class SettingsFollower:
         """Add the cluster's values, except for those that this server is about to replace."""
         replaced = {row.name for row in offers(local, self._offered, self.settings)}
         rows = tuple(row for row in self.settings.rows if row.name not in replaced)
-        return with_cluster(local, replace(self.settings, rows=rows))
+        servers = self._installation.servers_access
+        shared = with_cluster(with_servers_intentions(local, servers), replace(self.settings, rows=rows))
+        return with_servers_acls(shared, servers)
+
+    def follow_access(self, servers: AccessDefaults) -> None:
+        """Take note of the access settings in a heartbeat."""
+        self._installation.servers_access = servers
+        self._wake.set()
 
     def differing(self, config: ClusterConfig, node: NodeConfig) -> tuple[str, ...]:
         """Return the settings in which a running node differs from the cluster."""
         values = shared_values(config, node)
-        return tuple(key for key, row in known(self.settings).items() if values[key] != row.field_value)
+        rows = known(self.settings)
+        if ACL_POLICY in rows and has_imposed_acls(self.effective(self._installation.local)):
+            del rows[ACL_POLICY]  # the agent applies its server's
+        return tuple(key for key, row in rows.items() if values[key] != row.field_value)
 
     def own_values(self) -> dict[str, str]:
         """Return the values in the node's files that take precedence over the cluster's."""
@@ -71,7 +88,8 @@ class SettingsFollower:
     def announce(self, version: str) -> None:
         """Take the version from a heartbeat. This also repeats work that has failed."""
         self._announced_version = version
-        if version != self._saved_version or self._own != self._offered:
+        is_saved = version == self._saved_version and self._installation.servers_access == self._saved_access
+        if not is_saved or self._own != self._offered:
             self._wake.set()
 
     async def run(self, backend: Backend, apply: Callable[[], object]) -> None:
@@ -79,6 +97,7 @@ class SettingsFollower:
         for _ in rounds():
             self._wake.clear()
             try:
+                await self._save_access()
                 if self._announced_version != self._saved_version:
                     await self._follow(backend, apply)
                 if self._own != self._offered:
@@ -86,6 +105,14 @@ class SettingsFollower:
             except (NodeError, RaftError) as error:
                 self._log.warning("settings", f"cannot synchronize with the cluster's settings yet: {error}")
             await self._wake.wait()
+
+    async def _save_access(self) -> None:
+        if (servers := self._installation.servers_access) != self._saved_access:
+            try:
+                await asyncio.to_thread(update_private, self._files.servers_access, msgspec.json.encode(servers))
+                self._saved_access = servers
+            except (NodeError, OSError) as error:
+                self._log.warning("access", f"cannot save the servers' access settings yet: {error}")
 
     async def _follow(self, backend: Backend, apply: Callable[[], object]) -> None:
         self.settings = (await backend.query("settings.get", {})).decode(ClusterSettings)
