@@ -62,7 +62,7 @@ def _callers_without_intentions(inventory: Inventory, nodes: Container[str]) -> 
         proxy.service: proxy.node for proxy in denying.traffic.proxies if proxy.node in nodes
     }.items():
         for pair in denying.pairs_to.get(target, ()):
-            if pair.calls and not denying.allows(pair.source, target):
+            if pair.last_call and not denying.allows(pair.source, target):
                 change = f"no intention allows its calls to {target}, which has an instance on {node}"
                 yield Affected("service", pair.source, change, f"lictor intentions create {pair.source} {target}")
 

@@ -3,7 +3,7 @@
 Heartbeats announce the settings' version. The node then reads them from the leader, so that a server which has fallen
 behind cannot take a change back.
 
-A client agent also keeps a copy of its servers' access settings; see `node.config.servers_access`.
+A client agent also keeps a copy of its servers' access settings; see `node.processes.startup.servers_access`.
 """
 
 from __future__ import annotations
@@ -18,13 +18,18 @@ from msgspec.structs import replace
 from node.backend.interface import Backend
 from node.backend.protocol.access_settings import AccessDefaults
 from node.config.resolve import Configuration
-from node.config.servers_access import ACL_POLICY, has_imposed_acls, with_servers_acls, with_servers_intentions
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.shared import is_overridden, known, offers, shared_values, with_cluster
 from node.errors import NodeError
 from node.host.directory import StateDirectory
 from node.host.files import read_json_file, update_private
 from node.processes.startup.installation import Installation
+from node.processes.startup.servers_access import (
+    ACL_POLICY,
+    has_imposed_acls,
+    with_servers_acls,
+    with_servers_intentions,
+)
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError

@@ -73,7 +73,17 @@ def test_envoy_uses_the_socket_and_keeps_its_health_checks(tmp_path: Path, folde
         db = (*LICTOR, "connect", "proxy", "-sidecar-for=db", address, f"-token={MANAGEMENT}")
         log = tmp_path / "envoy.log"
         with (
-            running(sys.executable, "-m", "http.server", str(app), "-d", str(tmp_path), log=tmp_path / "app.log"),
+            running(
+                sys.executable,
+                "-m",
+                "http.server",
+                "-b",
+                "127.0.0.1",
+                str(app),
+                "-d",
+                str(tmp_path),
+                log=tmp_path / "app.log",
+            ),
             running(*db, log=tmp_path / "db.log"),
             running(*envoy, f"-admin-port={admin}", log=log),
         ):

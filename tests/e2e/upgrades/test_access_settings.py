@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import urllib.request
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
@@ -66,13 +67,20 @@ def calls_without_intention(hosts: Hosts, directory: Path) -> Iterator[int]:
         ("client", "db"): {"Port": public[1]},
     }
     with ExitStack() as stack:
-        stack.enter_context(running(sys.executable, "-m", "http.server", str(app), log=directory / "app.log"))
+        stack.enter_context(
+            running(sys.executable, "-m", "http.server", "-b", "127.0.0.1", str(app), log=directory / "app.log")
+        )
         for (node, name), sidecar in sidecars.items():
             api = hosts.api(node)
             api.put("/v1/agent/service/register", {"Name": name, "Port": app, "Connect": {"SidecarService": sidecar}})
             flags = (f"-sidecar-for={name}", f"-http-addr={api.address}", f"-token={TOKEN}")
             stack.enter_context(running(*LICTOR, "connect", "proxy", *flags, log=directory / f"{name}.log"))
         yield bind
+
+
+def responds(port: int) -> bool:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=PATIENCE_S) as response:
+        return bool(response.read())
 
 
 def preview(api: Api, capsys: pytest.CaptureFixture[str]) -> tuple[str, str]:
@@ -104,7 +112,7 @@ def test_a_dry_run_names_the_hosts_keys_and_callers(tmp_path: Path, capsys: pyte
             hosts.run("client", {"acl": {"enabled": True}}, is_old=True),
             calls_without_intention(hosts, tmp_path) as port,
         ):
-            holds(lambda: Api(f"127.0.0.1:{port}").get("/"))
+            holds(lambda: responds(port))
             holds(lambda: "web: no intention allows its calls to db" in preview(hosts.api("server"), capsys)[0])
 
 
