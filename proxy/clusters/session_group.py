@@ -8,7 +8,7 @@ far as :mod:`proxy.clusters.session_policy` allows.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from time import monotonic
 
 from proxy.channels.peer_channel import NonMuxChannel
@@ -22,6 +22,8 @@ from proxy.mux.path import DISTANT_S, PathMonitor
 from proxy.mux.session import INITIAL_PINGS, MuxSession
 from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 
+RENEWED = "the certificate was renewed"
+
 
 class SessionGroup:
     """Connections to one endpoint. ``open_extra`` is called when another session would help later calls."""
@@ -30,6 +32,8 @@ class SessionGroup:
         self.policy = policy
         self.sessions: dict[MuxSession, PathMonitor] = {}
         """Sessions that accept new streams, the newest last."""
+        self.outdated: set[MuxSession] = set()
+        """Those that were made with an earlier certificate of ours. They get the calls until a newer one responds."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         """The dial that calls are waiting for."""
         self.is_busy = False
@@ -56,6 +60,9 @@ class SessionGroup:
         self.review(session)
 
     def _on_pong(self, session: MuxSession) -> None:
+        # In TLS 1.3, only a response shows that the peer has accepted our certificate.
+        if self.outdated and session in self.sessions and session not in self.outdated:
+            self.retire(list(self.outdated), RENEWED)
         self.segment_size.record_pong(session)
         needless = self.segment_size.needless_sessions()
         if needless and any(item.takes_calls() for item in self.sessions if item not in needless):
@@ -65,6 +72,7 @@ class SessionGroup:
     def remove(self, session: MuxSession) -> None:
         """Stop using a session. Idempotent."""
         self.sessions.pop(session, None)
+        self.outdated.discard(session)
         self._picked.discard(session)
         self.segment_size.forget(session)
         self.wake_calls()
@@ -75,6 +83,10 @@ class SessionGroup:
             if session in self.sessions:
                 self.remove(session)
                 session.close(frames.NORMAL, reason)
+
+    def needs_replacement(self) -> bool:
+        """Whether all sessions are outdated. If none of them responds, the reconnector dials instead."""
+        return len(self.outdated) == len(self.sessions) > len(self.unresponsive())
 
     def retire_unused(self) -> None:
         """Close the sessions that have had no call since the last time, but keep at least one."""
@@ -87,7 +99,10 @@ class SessionGroup:
     def pick(self) -> MuxSession | None:
         """Return the session for a new call; None if there is none that responds and has room."""
         is_spread = bool(self.policy.spread_reason)
-        for session in self._by_load() if is_spread else reversed(self.sessions):
+        candidates: Iterable[MuxSession] = self._by_load() if is_spread else reversed(self.sessions)
+        if self.outdated:
+            candidates = sorted(candidates, key=lambda session: session not in self.outdated)
+        for session in candidates:
             if session.takes_calls():
                 self._picked.add(session)
                 if is_spread and session.core.calls:

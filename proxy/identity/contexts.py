@@ -12,6 +12,7 @@ handshakes; existing connections are unaffected.
 from __future__ import annotations
 
 import hashlib
+import math
 import ssl
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -121,6 +122,8 @@ class HandshakeResult(NamedTuple):
     """Whether the session was resumed, so that the chain comes from an earlier handshake."""
     own_der: bytes = b""
     """The certificate that we presented."""
+    expires_s: float = math.inf
+    """On the accepting side: the Unix time at which the peer's chain expires."""
 
     @property
     def sha256(self) -> str:

@@ -22,6 +22,7 @@ from proxy.channels.peer_channel import PeerChannel
 from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate, StreamClosed
+from proxy.identity.ca_progress import CaProgress, issue_time_s
 from proxy.identity.contexts import HandshakeResult, explain_handshake_failure, handshake_result
 from proxy.listeners.intercepted import original_destination
 from proxy.listeners.mesh_port import MeshPort
@@ -86,6 +87,9 @@ class MeshListener:
         self.port = port
         port.assign(self._accept)
         self._handshakes = 0
+        self._ca_progress = CaProgress()
+        self._expired: set[str] = set()
+        """The SHA-256 of each certificate whose connections the last check has retired."""
         self._failed_sources: set[str] = set()
         self._closed = self._replaced = False
 
@@ -152,7 +156,7 @@ class MeshListener:
         try:
             handshake = material.identify(handshake_result(transport.get_extra_info("ssl_object")))
             source = handshake.identity.name
-            self._check(handshake)
+            handshake = self._checked(handshake)
         except BadCertificate as error:
             transport.abort()
             self._failed(address, error.cause, str(error), source)
@@ -221,16 +225,16 @@ class MeshListener:
         else:
             self._log.warning(line)
 
-    def _check(self, handshake: HandshakeResult) -> None:
-        """Raise :class:`BadCertificate` unless a peer may connect.
+    def _checked(self, handshake: HandshakeResult) -> HandshakeResult:
+        """Return a handshake with its expiry. Raises :class:`BadCertificate` unless the peer may connect.
 
         A resumed handshake proves only what was true at the original handshake, so everything is checked again.
         """
         if (failure := self._peer_error(handshake)) is not None:
             raise failure
         material = self._config.material
-        if material is not None:
-            material.check_trusted(handshake, time.time())
+        assert material is not None
+        return handshake._replace(expires_s=material.check_trusted(handshake, time.time()).until_s)
 
     def _peer_error(self, handshake: HandshakeResult, proof: bytes = b"") -> BadCertificate | None:
         """Return the reason to disconnect an established peer, if there is one."""
@@ -247,6 +251,27 @@ class MeshListener:
         if (material := self._config.material) is not None:
             for session, handshake in self.sessions.items():
                 session.core.send_proof(material.renewal_proof(handshake))
+
+    def tick(self, now: float, *, sweep: bool) -> None:
+        """Follow our own certificate, and retire the peers that could have renewed theirs. Called every second."""
+        material = self._config.material
+        if material is None:
+            return
+        has_advanced = self._ca_progress.observe(issue_time_s(material.not_before_s, material.not_after_s), now)
+        if has_advanced or sweep:
+            self._retire_expired(self._ca_progress.worked_at_s)
+
+    def _retire_expired(self, before_s: float) -> None:
+        """Take no more calls or requests from peers whose certificates expired before a time. Open ones continue."""
+        peers = (*self.sessions.values(), *self.callers.values())
+        expired = {handshake.sha256 for handshake in peers if handshake.expires_s < before_s}
+        for session in list(self.sessions):
+            if session.certificate_sha256 in expired and not session.core.draining:
+                log.info("session with %s takes no more calls: its certificate has expired", session.name)
+                session.close(frames.NORMAL, "the caller's certificate has expired")
+        if expired:
+            self._inbound.retire_http(expired, self._expired)
+        self._expired = expired
 
     def recheck(self) -> None:
         """Close the sessions and calls that are no longer trusted, and invalidate all resumable TLS sessions."""

@@ -60,7 +60,7 @@ IDLE_TIMEOUT_S = 3 * 24 * 3600.0
 SWEEPS = 20
 """How many times to scan for unused leaves during the retention period of their files."""
 SERIALS_MAX = 64
-"""How many valid certificates of an instance are remembered, so that they can be revoked."""
+"""How many certificates of an instance are remembered for a revocation. Connections may outlast their expiry."""
 
 Key = tuple[str, str]
 """A leaf's service and instance."""
@@ -243,7 +243,7 @@ class LeafManager:
         return entry.leaf if entry is not None else None
 
     async def serials_of(self, instance: str) -> list[str]:
-        """Return the serial numbers of an instance's unexpired leaves, including those that were replaced."""
+        """Return the serial numbers of an instance's leaves, including those that were replaced or have expired."""
         serials: set[str] = set()
         for key in [key for key in self._unused_s if key[1] == instance]:
             serials.update(await asyncio.to_thread(self._saved_serials, key))
@@ -252,12 +252,12 @@ class LeafManager:
         return sorted(serials)
 
     def _saved_serials(self, key: Key) -> dict[str, str]:
-        """Return when each unexpired leaf in a file ends, by serial number and oldest first. Blocks on the disk."""
+        """Return when each leaf in a file ends, by serial number and oldest first. Blocks on the disk."""
         try:
             raw = msgspec.json.decode(self._path(key).read_bytes(), type=_SavedLeaf).leaf
             saved = msgspec.json.decode(raw, type=_LeafHistory)
             ends = saved.replaced | {saved.serial_number: saved.valid_before}
-            return {serial: end for serial, end in list(ends.items())[-SERIALS_MAX:] if _parse_time(end) > utc_now()}
+            return dict(list(ends.items())[-SERIALS_MAX:])
         except (OSError, ValueError):
             return {}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 import os
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from node.agent.proxy_config import leaf
 from node.errors import Busy
+from raftstate.clock import utc_now
 from raftstate.state import commands
 from tests.support.api.http_api import Node
 from tests.support.api.sidecar_cache import Servers, agent, servers
@@ -150,3 +152,16 @@ async def test_a_watched_leaf_is_renewed_after_deregistration(tmp_path: Path, se
         await rotate(servers)
         assert (await watch)["SerialNumber"] != first["SerialNumber"]
         await eventually(lambda: not files(tmp_path))
+
+
+async def test_expired_leaves_can_be_named(tmp_path: Path, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A connection that was opened with one may still be open."""
+    async with agent(tmp_path, servers) as node:
+        entry = await deploy(node, "job-1")
+        first = await entry.wait(0, 1.0)
+        await rotate(servers)
+        await eventually(lambda: entry.leaf and entry.leaf.serial_number != first.serial_number)
+    next_year = utc_now() + datetime.timedelta(days=365)
+    async with agent(tmp_path, servers) as node:
+        monkeypatch.setattr("node.agent.proxy_config.leaf.utc_now", lambda: next_year)
+        assert first.serial_number in await node.agent.leaves.serials_of("job-1")
