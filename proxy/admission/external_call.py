@@ -48,7 +48,7 @@ class ExternalHttpCall(Call):
 
     async def _preconnect(self, http: ExternalHttp, early: EarlyBuffer) -> None:
         try:
-            await http.cluster.preconnect(self._stream.dialed)
+            await http.cluster.preconnect(self._stream.dialed, self.identity)
         except ConnectFailed as error:
             self._preconnecting = None
             self._app_down(str(error))

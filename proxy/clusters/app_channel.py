@@ -10,6 +10,8 @@ from proxy.channels.socket_channel import SocketChannel
 from proxy.http.passive import PassiveHttpCounter
 from proxy.net.channel import NO_PEER, Data
 from proxy.telemetry.metrics import PairStats
+from raftstate.model.proxy.sidecar import Key
+from raftstate.model.values.identity import Identity
 
 
 class AppChannelOwner(Protocol):
@@ -40,6 +42,10 @@ class AppChannel(SocketChannel):
         """Called if neither the caller's first bytes nor the app's response to them are HTTP."""
         self.dialed = ""
         """See :attr:`proxy.http.client.Client.dialed`."""
+        self.caller: Identity | None = None
+        """Who has made the call, if it has arrived as a stream."""
+        self.selected_host: Key | None = None
+        """The host of an external service that the caller has chosen, if any."""
         self.stats = stats
         self._open_channels = open_channels
         self._owner = owner

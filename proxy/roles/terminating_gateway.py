@@ -15,6 +15,7 @@ import msgspec
 
 from proxy.admission.calls import InboundCalls
 from proxy.admission.traffic import InboundTraffic
+from proxy.authz.wildcard_hosts import WildcardHosts
 from proxy.clusters.external.connector import ExternalConnector
 from proxy.clusters.external.status import ExternalStatus
 from proxy.clusters.external.tunnel import EgressNetwork
@@ -25,10 +26,12 @@ from proxy.limits.rate_limiter import RequestLimiter
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
-from raftstate.model.proxy.external import ExternalService, ExternalState, by_name
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalState, by_name
 from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.proxy.sidecar import Key
 from raftstate.model.rows.ports import port_reference
 from raftstate.model.values.address import is_ip
+from raftstate.model.values.identity import Identity
 from raftstate.model.values.internal_address import Ip
 from raftstate.model.values.keyed_changes import changed_items
 
@@ -85,6 +88,8 @@ class TerminatingGatewayRole(Role):
         self._config_errors: dict[str, str] = {}
         self._removed: list[_ExternalService] = []
         """Removed services whose calls are still ending."""
+        self._wildcard_hosts: WildcardHosts | None = None
+        """Built when a call to a wildcard first needs it."""
         self._hosts: tuple[str, ...] = ()
         self._mesh_addresses: frozenset[Ip] = frozenset()
         self._network = EgressNetwork(context.tasks, lambda: self._mesh_addresses, context.options.forward_proxy)
@@ -99,6 +104,22 @@ class TerminatingGatewayRole(Role):
         if changed & _GATEWAY_SECTIONS:
             for service in self._services.values():
                 service.configure(gateway)
+        if changed & {sections.EXTERNAL_SERVICES, sections.POLICY}:
+            self._wildcard_hosts = None
+            for service in self._services_with("connector.endpoints.has_wildcards"):
+                service.calls.recheck_hosts(service.connector.host_denial)
+
+    def _host_denial(self, service: _ExternalService, caller: Identity, host: Key) -> str:
+        """Return why a caller may not reach a host through a service's wildcard; empty if it may."""
+        if not service.connector.endpoints.has_wildcards:
+            return ""
+        if self._wildcard_hosts is None:
+            default_allow = bool(self._context.config.default_allow)
+            self._wildcard_hosts = WildcardHosts(self._specs.values(), default_allow=default_allow)
+        endpoint = ExternalEndpoint(host.address, host.port)
+        if owner := self._wildcard_hosts.denying_owner(service.spec.name, caller, endpoint):
+            return f"{host.address} is the Destination of {owner}, whose intentions do not allow {caller.name}"
+        return ""
 
     def _update_services(self, specs: tuple[ExternalService, ...]) -> None:
         """Add, change and remove services."""
@@ -151,6 +172,7 @@ class TerminatingGatewayRole(Role):
         service = _ExternalService(self._context, spec, self._network)
         self._services[spec.name] = service
         connector = service.connector
+        connector.host_denial = partial(self._host_denial, service)
         service.calls.draining = self._inbound.draining
         self._inbound.external_services[spec.name.lower()] = service.calls
         connector.status.on_change = partial(self._record, spec.name, connector.status)

@@ -75,7 +75,7 @@ class EgressClient(Client):
     def picker_for(self, exchange: Exchange) -> InstancePicker | None:
         """Return the picker of the one host that a request is addressed to; None if any endpoint may serve it."""
         try:
-            return self._cluster.picker_for(self.stream.dialed, exchange.headers)
+            return self._cluster.picker_for(self.stream.dialed, exchange.headers, self.identity)
         except OSError as error:
             return _NoHost(str(error))
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.proxy.external import ExternalEndpoint
 from raftstate.model.values.address import is_ip
 
 _LABEL = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
@@ -74,6 +75,12 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
             "Port", f"{port!r} is not a valid port: set one from 1 to 65535, which applies to all Addresses"
         )
     return Destination(clean_addresses, number)
+
+
+def destination_endpoints(entry: Mapping[str, Any] | None) -> tuple[ExternalEndpoint, ...]:
+    """Return the addresses in a stored entry's destination, each with its port."""
+    found = stored_destination(entry)
+    return () if found is None else tuple(ExternalEndpoint(address, found.port) for address in found.addresses)
 
 
 def stored_destination(entry: Mapping[str, Any] | None) -> Destination | None:

@@ -13,10 +13,11 @@ from node.agent.proxy_config.builder import ConfigBuilder, KindPart
 from node.agent.proxy_config.jwt_providers import required_by_intentions
 from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.request_rules import RequestRules
+from node.agent.proxy_config.unlinked_destinations import Owners, UnlinkedDestinations
 from node.backend.selection.eligibility import eligibility, most_eligible
 from node.backend.selection.proxy_settings import mode_of
 from node.backend.state_reads.live_views import View, ViewSet
-from raftstate.entries.destination import stored_destination
+from raftstate.entries.destination import destination_endpoints, stored_destination
 from raftstate.entries.extensions import declared_authz
 from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalPort, ExternalService, ExternalTls, GatewayLink
@@ -82,6 +83,10 @@ class ExternalServices:
         self._by_name: dict[str, ExternalService] = {}
         self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
         """The JWT requirements of each service whose intentions have any."""
+        self._wildcards: dict[str, ExternalService] = {}
+        """Those of ``_by_name`` that have wildcards."""
+        self._unlinked = UnlinkedDestinations(view_set)
+        self._owners: Owners = {}
         self._services: tuple[ExternalService, ...] | None = None
         self._hosts: tuple[str, ...] = ()
         self._hosts_are_current: Callable[[], bool] = lambda: False
@@ -143,13 +148,32 @@ class ExternalServices:
             if (service := self._build(name, rules)) != self._by_name.get(name):
                 self._by_name[name] = service
                 self._services = None
+                if service.has_wildcards:
+                    self._wildcards[name] = service
+                else:
+                    self._wildcards.pop(name, None)
                 if requirements := required_by_intentions(service.intentions):
                     self._jwts[name] = requirements
                 else:
                     self._jwts.pop(name, None)
-        if self._services is None:
-            self._services = tuple(map(self._by_name.__getitem__, sorted(self._by_name)))
+        has_peers = self._peer_intentions is not None
+        owners = self._unlinked.owners(self._wildcards.values(), self._by_name, proxy_defaults, has_peers=has_peers)
+        if len(owners) < len(self._wildcards) and not omit_unknown:
+            return None
+        if self._services is None or owners != self._owners:
+            self._owners = owners
+            self._services = self._with_owners()
         return self._services
+
+    def _with_owners(self) -> tuple[ExternalService, ...]:
+        """Return the services. One with wildcards is omitted until the hosts that they must not reach are known."""
+        services = self._by_name.copy()
+        for name, service in self._wildcards.items():
+            if name not in self._owners:
+                del services[name]
+            elif self._owners[name]:
+                services[name] = msgspec.structs.replace(service, unlinked_owners=self._owners[name])
+        return tuple(map(services.__getitem__, sorted(services)))
 
     def jwt_requirements(self) -> Iterable[JwtRequirement]:
         """Return the JWT requirements in the intentions of the services."""
@@ -158,6 +182,7 @@ class ExternalServices:
     def close(self) -> None:
         """Stop watching the services."""
         self._set_links({})
+        self._unlinked.close()
 
     def _build(self, name: str, rules: RequestRules) -> ExternalService:
         views, _ = self._views[name]
@@ -215,6 +240,7 @@ class ExternalServices:
             self._view_set.release(view)
         self._stale.discard(service)
         self._by_name.pop(service, None)
+        self._wildcards.pop(service, None)
         self._jwts.pop(service, None)
         self._services = None
 
@@ -296,9 +322,7 @@ def external_endpoints_of(
     name = _default_port(instances)
     numbered = ((row, _number_of(row, name) if row.service.ports else row.service.port) for row in instances)
     endpoints = dict.fromkeys(_usable_endpoints(numbered, uses_failing))
-    if (destination := stored_destination(defaults)) is not None:
-        endpoints |= {ExternalEndpoint(address, destination.port): None for address in destination.addresses}
-    return tuple(endpoints)
+    return tuple(endpoints | dict.fromkeys(destination_endpoints(defaults)))
 
 
 def tls_of(link: GatewayLink, protocol: str, endpoints: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:

@@ -17,6 +17,7 @@ from proxy.message.headers import Headers
 from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
+from raftstate.model.values.identity import Identity
 
 SPARE_TTL_S = 5.0
 """How long a connection that no request has used yet is kept."""
@@ -59,7 +60,7 @@ class ExternalCluster(Cluster):
 
     # Connections
 
-    def picker_for(self, dialed: str, headers: Headers) -> Balancer | None:
+    def picker_for(self, dialed: str, headers: Headers, caller: Identity) -> Balancer | None:
         """Return a balancer with only the host that a request is addressed to; None if any endpoint may serve it.
 
         Raises :class:`NoSuchHost`.
@@ -67,6 +68,7 @@ class ExternalCluster(Cluster):
         endpoints, spec = self._connector.endpoints, self._connector.spec
         host = (headers.first(b"host") or b"").decode("latin-1") if spec.has_destination else ""
         instance = endpoints.select_by_host(dialed, host, spec)
+        self._connector.require_allowed(caller, instance)
         return None if instance is None else instance.owner
 
     def needs_preconnect(self, dialed: str) -> bool:
@@ -74,13 +76,14 @@ class ExternalCluster(Cluster):
         is_connected = not self._connector.status.unreachable and any(map(_is_usable, self._channels))
         return not is_connected and bool(dialed or not self._connector.endpoints.has_wildcards)
 
-    async def preconnect(self, dialed: str) -> None:
+    async def preconnect(self, dialed: str, caller: Identity) -> None:
         """Connect to the dialed host, or else to any endpoint, for the next request.
 
         Raises :class:`~proxy.errors.ConnectFailed`.
         """
         try:
             instance = self._connector.endpoints.select(dialed)
+            self._connector.require_allowed(caller, instance)
         except NoSuchHost as error:
             raise ConnectFailed("app-down", str(error)) from None
         self._keep_spare(*await self._open(instance))

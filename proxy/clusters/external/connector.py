@@ -26,6 +26,7 @@ from proxy.net.tasks import Tasks
 from raftstate.model.proxy.external import ExternalService
 from raftstate.model.proxy.sidecar import Key
 from raftstate.model.values.address import host_port
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy.outside")
 
@@ -49,6 +50,8 @@ class ExternalConnector:
         self.tls: TlsOrigination | None = None
         self.status = ExternalStatus(name)
         self.poller = poller
+        self.host_denial: Callable[[Identity, Key], str] = lambda caller, host: ""
+        """Returns why a caller may not reach a host that it has selected; empty if it may."""
         self._tasks = tasks
         self._log = LimitedLog(log)
 
@@ -84,15 +87,24 @@ class ExternalConnector:
     def connect(self, channel: AppChannel) -> None:
         """Start connecting; ``channel`` gets the outcome."""
         pending = PendingConnection(channel, self.poller)
-        pending.task = self._tasks.spawn(self._connect(pending, channel.dialed))
+        pending.task = self._tasks.spawn(self._connect(pending, channel))
 
-    async def _connect(self, pending: PendingConnection, dialed: str) -> None:
+    def require_allowed(self, caller: Identity | None, selected: Instance | None) -> None:
+        """Raise :class:`NoSuchHost` if a caller has selected a host that it may not reach."""
+        if caller is not None and selected is not None and (reason := self.host_denial(caller, selected.key)):
+            raise NoSuchHost(reason)
+
+    async def _connect(self, pending: PendingConnection, channel: AppChannel) -> None:
+        dialed = channel.dialed
         try:
             if self.tls is not None:
                 await self.tls.context()
             reads_host = self.spec.by_name and not dialed
             requested = await pending.read_host(required=not self.endpoints.hosts) if reads_host else ""
-            await self._connect_to(pending, self.endpoints.select(dialed, requested))
+            selected = self.endpoints.select(dialed, requested)
+            self.require_allowed(channel.caller, selected)
+            channel.selected_host = None if selected is None else selected.key
+            await self._connect_to(pending, selected)
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
             pending.fail(error)

@@ -10,6 +10,7 @@ import msgspec
 from raftstate.model.proxy.request_limits import RequestLimits
 from raftstate.model.proxy.request_tests import RequestTests
 from raftstate.model.rows.intention import ENFORCE, Intention
+from raftstate.model.values.address import is_ip
 from raftstate.model.wire import Wire
 
 
@@ -19,6 +20,29 @@ class ExternalEndpoint(Wire, frozen=True):
     host: str
     """An IP address, a hostname or a wildcard, ``*.DOMAIN``."""
     port: int
+
+    @property
+    def is_wildcard(self) -> bool:
+        """Whether it stands for all hosts under a domain."""
+        return self.host.startswith("*.")
+
+
+def patterns_of(endpoint: ExternalEndpoint) -> list[ExternalEndpoint]:
+    """Return an endpoint in its normalized form, and then each wider wildcard that covers it, the narrowest first."""
+    host = endpoint.host.rstrip(".").lower()
+    labels = [] if is_ip(host) else host.removeprefix("*.").split(".")
+    wildcards = (".".join(("*", *labels[start:])) for start in range(1, len(labels)))
+    return [ExternalEndpoint(pattern, endpoint.port) for pattern in (host, *wildcards)]
+
+
+class HostOwner(Wire, frozen=True):
+    """A service with a ``Destination``, and what decides who may reach its hosts."""
+
+    name: str
+    endpoints: tuple[ExternalEndpoint, ...]
+    intentions: tuple[Intention, ...] = ()
+    mode: str = ENFORCE
+    port_name: str = ""
 
 
 class ExternalTls(Wire, frozen=True):
@@ -69,6 +93,17 @@ class ExternalService(Wire, frozen=True):
     port_name: str = ""
     """The named port that ``endpoints`` lead to: in the stream, the default port."""
     other_ports: tuple[ExternalPort, ...] = ()
+    unlinked_owners: tuple[HostOwner, ...] = ()
+    """The services with hosts under its wildcards that the gateway does not serve."""
+
+    @property
+    def has_wildcards(self) -> bool:
+        """Whether its ``Destination`` has a wildcard."""
+        return any(endpoint.is_wildcard for endpoint in self.endpoints)
+
+    def as_owner(self) -> HostOwner:
+        """Return what decides who may reach its hosts through another service's wildcard."""
+        return HostOwner(self.name, self.endpoints, self.intentions, self.mode, self.port_name)
 
     def at_port(self, port: ExternalPort) -> ExternalService:
         """Return the service as it is called at another port, to which no faults or mirrors apply."""

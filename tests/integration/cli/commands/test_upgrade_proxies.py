@@ -13,6 +13,7 @@ from cli.api.client import Api
 from cli.commands.upgrade.changes_0_10_proxies import envoy_routes, newly_matching_rules
 from cli.commands.upgrade.changes_0_11_proxies import permissions_on_jwt_and_identity
 from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.wildcard_callers import wildcard_callers
 from raftstate.model.proxy.sidecar_facts import SidecarFacts
 from tests.support.api.fake_agent import agent
 
@@ -79,3 +80,28 @@ def test_each_permission_on_a_claim_the_caller_or_a_token_is_named(is_envoy: boo
         named = [(item.name, item.change.partition(":")[0]) for item in permissions_on_jwt_and_identity(inventory)]
     of_api = [("web => api", f"Permissions[{number}]") for number in (1, 2, *[3] * is_envoy)]
     assert named == [*of_api, ("web => plain", "Permissions[2]")]
+
+
+@pytest.mark.parametrize("linked", [["sites", "admin"], ["sites"], ["*"], ["admin"]])
+def test_the_callers_that_lose_a_host_under_a_wildcard_are_named(linked: list[str]) -> None:
+    hosts = {"sites": "*.example.com", "admin": "admin.example.com", "elsewhere": "admin.example.org"}
+    intentions = [
+        ("*", "sites", "allow"),
+        ("evil", "sites", "deny"),
+        ("ops", "admin", "allow"),
+        ("cron", "db", "allow"),
+    ]
+    objects = {
+        "/v1/config/service-defaults": [
+            {"Name": name, "Destination": {"Addresses": [host], "Port": 443}} for name, host in hosts.items()
+        ],
+        "/v1/config/terminating-gateway": [{"Name": "egress", "Services": [{"Name": name} for name in linked]}],
+        "/v1/connect/intentions": [
+            {"SourceName": source, "DestinationName": destination, "Action": action}
+            for source, destination, action in intentions
+        ],
+    }
+    with inventory_of(objects, is_envoy=False) as inventory:
+        affected = list(wildcard_callers(inventory))
+    assert [item.name for item in affected] == ([] if linked == ["admin"] else ["cron", "web"])
+    assert all("admin.example.com through sites" in item.change for item in affected)

@@ -173,3 +173,25 @@ async def test_changes_that_send_nothing_do_not_postpone_the_heartbeat(tmp_path:
             node.agent.streams.refresh()
             await asyncio.sleep(0)
         await heartbeats
+
+
+async def test_a_gateway_follows_the_destinations_under_its_wildcards_that_it_does_not_serve(tmp_path: Path) -> None:
+    def destination(name: str, host: str) -> Body:
+        return entry("service-defaults", name, Destination={"Addresses": [host], "Port": 443})
+
+    def owners() -> dict[str, list[tuple[str, int]]]:
+        services = stream.known.external or ()
+        return {one.name: [(owner.name, len(owner.intentions)) for owner in one.unlinked_owners] for one in services}
+
+    async with serving(tmp_path) as node, streaming(node, "terminating-gateway") as stream:
+        hosts = {"sites": "*.example.com", "admin": "admin.example.com", "elsewhere": "admin.example.org"}
+        await stream.write(*map(destination, hosts, hosts.values()))
+        await stream.write(entry("terminating-gateway", "edge", Services=[{"Name": "sites"}]))
+        await stream.until(owners)
+        assert owners() == {"sites": [("admin", 0)]}
+        await node.put("/v1/connect/intentions/exact?source=web&destination=admin", {"Action": "allow"})
+        await stream.until(lambda: owners() == {"sites": [("admin", 1)]})
+        await stream.write(destination("elsewhere", "*.eu.example.com"))
+        await stream.until(lambda: owners() == {"sites": [("admin", 1), ("elsewhere", 0)]})
+        await stream.write(entry("terminating-gateway", "edge", Services=[{"Name": "sites"}, {"Name": "admin"}]))
+        await stream.until(lambda: owners() == {"admin": [], "sites": [("elsewhere", 0)]})

@@ -23,10 +23,11 @@ from proxy.net.tcp import Address
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import MeshService, TransparentConfig
+from raftstate.model.rows.intention import Intention
 from tests.support.gateways.egress import Egress, egress, server_tls, serving_tls, trusting
 from tests.support.gateways.kept_connections import Server
 from tests.support.promises import eventually
-from tests.support.sidecars.agentless import Mesh, allow, hang_up
+from tests.support.sidecars.agentless import Mesh, allow, deny, hang_up
 
 PORT = 8080
 VIRTUAL, ONE, TWO = "240.0.0.9", "192.0.2.1", "192.0.2.2"
@@ -293,3 +294,34 @@ async def test_a_blocked_address_is_refused_unless_a_hostname_could_allow_it(sta
     assert await listener.would_accept(socket.inet_aton(ONE), PORT) is True
     assert await listener.would_accept(socket.inet_aton(ONE), PORT + 1) is False
     assert [(row.host, row.port, row.blocked) for row in listener.egress.report()] == [(ONE, PORT + 1, 1)]
+
+
+def admin(*intentions: Intention) -> ExternalService:
+    endpoints = (ExternalEndpoint("One.Example.", PORT),)
+    return ExternalService("admin", endpoints=endpoints, intentions=intentions, has_destination=True)
+
+
+async def test_a_wildcard_reaches_a_host_only_if_its_own_destination_allows_that(stage: Stage) -> None:
+    await stage.destination("*.example")
+    (api,) = stage.way.gateway.sidecar.config.external
+    for intention, reached in ((deny("web", "admin"), []), (allow("web", "admin"), [ONE]), (deny("*", "admin"), [])):
+        await stage.way.gateway.push(external=(admin(intention), api))
+        assert await stage.call("two.example") == [TWO]
+        assert await stage.call("one.example") == await stage.call(VIRTUAL, "ONE.example.") == reached
+
+
+@pytest.mark.parametrize("stage", ["tcp"], indirect=True)
+async def test_denying_a_host_closes_its_calls_through_a_wildcard(stage: Stage) -> None:
+    await stage.destination("*.example")
+    (api,) = stage.way.gateway.sidecar.config.external
+    await stage.way.lead(api, admin(allow("web", "admin")))
+    one, two = [await stage.way.caller.dial() for _ in range(2)]
+    for connection, host in ((one, "one.example"), (two, "two.example")):
+        await _request_http1(*connection, host)
+    await stage.way.gateway.push(external=(admin(deny("web", "admin")), api))
+    with suppress(ConnectionError):
+        await one[0].read()
+    calls = stage.way.gateway.sidecar._inbound.external_services["api"].live.all
+    assert [call.selected_host.address for call in calls] == ["two.example"]
+    for _, writer in (one, two):
+        await hang_up(writer)
