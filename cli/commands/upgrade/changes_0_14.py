@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, values
+from cli.commands.upgrade.wildcard_callers import wildcard_callers
 from node.backend.selection.eligibility import Eligibility, eligibility
 
 
@@ -23,7 +24,10 @@ def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]
         yield Affected("service", name, change, "repair the application or its check")
 
 
-RULES: tuple[Rule, ...] = (_services_that_fail_their_checks,)
+RULES: tuple[Rule, ...] = (
+    wildcard_callers,
+    _services_that_fail_their_checks,
+)
 
 NOTES: tuple[str, ...] = (
     "A service-intentions entry cannot be changed or deleted while an allow for one instance contradicts it.",
@@ -44,4 +48,5 @@ NOTES: tuple[str, ...] = (
     "The initial management token cannot be deleted while a server's configuration has it.",
     "redirect-traffic -app-cgroup for a systemd service or scope works only from within that unit.",
     "lictor apply refuses a plan above 448 KiB that it cannot write in a safe order.",
+    "A sidecar that cannot renew its certificate while others can makes no new calls on its open sessions.",
 )
