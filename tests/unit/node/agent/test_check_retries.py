@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import msgspec
 import pytest
 
-from node.agent.checks.runner import JITTER, CheckResult, CheckRunner
+from node.agent.checks.probes import probe_for
+from node.agent.checks.runner import JITTER, CheckResult, CheckRunner, run_probe
 from node.config.definitions.services_and_checks import CheckDefinition
+from node.processes.sidecar.agent_stream import run_check
 from raftstate.model.rows.catalog import CRITICAL, PASSING
 from tests.support.timing.virtual_time import in_virtual_time
 
@@ -121,3 +125,16 @@ async def test_thresholds_take_as_long_as_without_retries() -> None:
             app.runner.rerun()
             await asyncio.sleep(1)
         assert await recovery >= 2 * SHORTEST_INTERVAL_S
+
+
+@pytest.mark.parametrize("field", ["http", "tcp", "grpc", "h2ping"])
+async def test_each_kind_of_check_reports_a_refusal_also_from_a_sidecar(field: str) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"localhost:{closed.getsockname()[1]}"
+        fields: dict[str, Any] = {field: f"http://{address}/" if field == "http" else address}
+        definition = CheckDefinition(interval=1, **fields)
+        probe = probe_for(definition)
+        assert probe is not None
+        assert (await run_probe(probe, definition)).is_refused
+        assert (await run_check(msgspec.json.encode(definition).decode(), "127.0.0.1", None)).address

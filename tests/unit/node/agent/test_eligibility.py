@@ -22,6 +22,8 @@ from node.backend.interface import Contact, ViewEvent
 from node.backend.selection.eligibility import Eligibility, eligibility
 from node.backend.selection.proxy_settings import endpoints_of
 from node.backend.state_reads.live_views import OUTDATED_AFTER_S, View
+from node.observability.diagnosis.collector.targets import with_exclusion
+from node.observability.diagnosis.instances import InstanceStatus
 from raftstate.model.proxy.plan import Plan, Target
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts
@@ -101,6 +103,16 @@ def test_only_passing_counts_a_warning_as_a_failure() -> None:
     assert eligibility(row(WARNS), only_passing=True) is NEVER
     assert eligibility(row(WARNS), only_passing=True, uses_failing=True) is LAST_RESORT
     assert eligibility(row(SILENT), only_passing=True) is LAST_RESORT
+
+
+def test_why_counts_a_warning_that_stops_the_calls_as_a_failure() -> None:
+    def error(instance: InstanceHealth, *, only_passing: bool = False) -> str:
+        target = Target("api", "api", only_passing=only_passing)
+        return with_exclusion(InstanceStatus("api-1", "n"), instance, target).check_error
+
+    assert error(row(WARNS)) == ""
+    assert "weight for warnings is 0" in error(row(WARNS, weights=WEIGHTLESS))
+    assert "OnlyPassing" in error(row(WARNS), only_passing=True)
 
 
 def test_a_terminating_gateway_takes_the_best_that_is_left() -> None:
@@ -217,7 +229,7 @@ async def test_an_alias_check_tells_a_missing_report_of_the_sidecar_from_a_failu
 
 async def test_a_ttl_that_expires_while_the_agent_is_down_fails_only_after_another_ttl(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
-        await register(node, TTL="2s")
+        await register(node, TTL="1s")
         node.agent.ttl_states.put("c", "passing", "", -1.0)
         node.agent.checks.restore_ttl("c")
         assert node.agent.local.checks["c"].row.status == CRITICAL
