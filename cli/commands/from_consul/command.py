@@ -66,6 +66,7 @@ commands = Commands()
         "delete keys, intentions, configuration entries and prepared queries that the old cluster does not have",
         switch=True,
     ),
+    Flag("overwrite", "also import the objects that were changed or deleted here since the last import", switch=True),
     Flag(
         "services-back",
         "instead of importing, register this cluster's services in the Consul cluster, for its other datacenters",
@@ -95,9 +96,10 @@ def run(args: Args) -> int:
     else:
         old = source_api(args, args.text("from"))
         require_distinct(old, new)
+    compares_with_consul = args.boolean("dry-run") and new.runs_consul()
     if not args.boolean("dry-run"):
         require_lictor(new)
-    elif new.runs_consul():
+    elif compares_with_consul:
         note(f"Warning: the agent at {new.address} runs Consul, so this report does not compare with Lictor's data")
     for text in scope_notes(old, new, prune=args.boolean("prune")):
         note(f"Note: {one_line(text)}")
@@ -107,7 +109,12 @@ def run(args: Args) -> int:
             "anonymous one, loses all permissions that none of its rules grant"
         )
     importer = Importer(
-        old, new, prune=args.boolean("prune"), dry_run=args.boolean("dry-run"), datacenters=datacenters_of(old, new)
+        old,
+        new,
+        prune=args.boolean("prune"),
+        dry_run=args.boolean("dry-run"),
+        keeps_changes=not (args.boolean("overwrite") or compares_with_consul),
+        datacenters=datacenters_of(old, new),
     )
     if args.boolean("watch"):
         if args.boolean("dry-run") or args.boolean("json"):
@@ -138,7 +145,7 @@ def _services_back(args: Args, new: Api) -> int:
     """Copy services to the old cluster, or remove the copies. Importing is skipped, to keep newer data."""
     removes = args.boolean("remove-services-back")
     flag = "remove-services-back" if removes else "services-back"
-    for other in ("dry-run", "prune", "json", *(("watch", "services-back") if removes else ())):
+    for other in ("dry-run", "prune", "overwrite", "json", *(("watch", "services-back") if removes else ())):
         if args.boolean(other):
             raise UsageError(f"lictor import: -{flag} cannot be used with -{other}")
     if is_snapshot(args.text("from")):

@@ -49,4 +49,5 @@ NOTES: tuple[str, ...] = (
     "redirect-traffic -app-cgroup for a systemd service or scope works only from within that unit.",
     "lictor apply refuses a plan above 448 KiB that it cannot write in a safe order.",
     "A sidecar that cannot renew its certificate while others can makes no new calls on its open sessions.",
+    "lictor import needs -overwrite for the objects that were changed in Lictor since the last import.",
 )

@@ -911,6 +911,7 @@ class HistoryEntry(TypedDict):
     HasOthers: NotRequired[bool]
     Lost: NotRequired[Obstacle | None]
     LostCount: NotRequired[int]
+    Imported: NotRequired[bool]
 
 
 class HistoryGap(TypedDict):

@@ -183,6 +183,8 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     newer_changes: tuple[RowChange, ...] = ()
     changes_since_0_10: tuple[RowChange, ...] = ()
     """Both only in files and between servers: see `node.observability.history.older`."""
+    is_import: bool = False
+    """Whether a migration or an import made the write. Up to 0.13.0, only `IMPORTED` shows that."""
 
     @property
     def id(self) -> str:
@@ -245,6 +247,7 @@ class Entry(msgspec.Struct):
     lost: Obstacle | None = None
     """The first deletion that cannot be undone."""
     lost_count: int = 0
+    imported: bool = False
 
 
 class Entries(msgspec.Struct, frozen=True):

@@ -11,6 +11,7 @@ from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import KEY, POLICY, ROLE
 from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.hidden import Presence, Visibility
+from node.migration.importing.local_changes import local_changes
 from node.migration.importing.lost_permissions import Loss, lost_permissions
 from node.migration.importing.plan import History, absent, compare, without
 from node.migration.importing.read import Source, read_content
@@ -76,11 +77,16 @@ class Importer:
         prune: bool,
         dry_run: bool = False,
         exact_ids: bool = False,
+        keeps_changes: bool = False,
         read: Callable[[Source], Content] = read_content,
         history: History | None = None,
         datacenters: tuple[str, str] = ("", ""),
     ) -> None:
-        """``exact_ids``: see `compare`. ``datacenters``: see `lost_permissions`."""
+        """``exact_ids``: see `compare`. ``datacenters``: see `lost_permissions`.
+
+        ``keeps_changes``: skip the objects that were changed in the new cluster since an earlier import.
+        """
+        self._keeps_changes = keeps_changes
         self._datacenters = datacenters
         self._exact_ids = exact_ids
         self._read = read
@@ -144,6 +150,9 @@ class Importer:
         hidden = (key for key, state in presence.items() if state is Presence.HIDDEN and key in destination.listed)
         skipped += [Skipped(*key, _MAYBE_HIDDEN, failed=True) for key in hidden]
         skipped += self._harmful(changes, source, destination, visibility)
+        if self._keeps_changes:
+            unseen = [change for change in changes if key_of(change.row) not in self._history.synchronized]
+            skipped += local_changes(self._new, without(unseen, skipped))
         return without(changes, skipped), source.skipped + skipped
 
     def _harmful(

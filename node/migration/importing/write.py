@@ -91,7 +91,7 @@ def write_renames(api: ApiClient, existing: Iterable[Row], renames: Renames) -> 
     rows.sort(key=lambda row: row.kind == POLICY)  # roles link to the policies' current names
     steps = [{"Index": row.index, **batch_operation(replace(row, name=str(uuid.uuid4())))} for row in rows]
     steps += [batch_operation(renamed(row, renames)) for row in reversed(rows)]
-    api.config.apply_batch(steps)
+    _importing(api).config.apply_batch(steps)
 
 
 def _write_batch(api: ApiClient, batch: list[Change]) -> list[Skipped]:

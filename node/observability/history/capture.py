@@ -92,6 +92,7 @@ def records_of(write: Captured) -> Iterator[WriteRecord]:
         record.operation, record.number = operations.parse_operation(envelope.request_id)
     is_copy = isinstance(envelope.command, c.MigrationCommand)
     is_import = is_copy or envelope.request_id.startswith(operations.IMPORT_PREFIX)
+    record.is_import = is_import
     if write.others:
         record.canary = _canary_of(envelope.command)
         record.changes = sorted(write.others, key=_ORDER)

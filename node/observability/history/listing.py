@@ -108,6 +108,7 @@ class _Listing:
                 return
             self.entries[key] = Entry(record.index, record.time, actor, id=record.id)
         entry = self.entries[key]
+        entry.imported = record.is_import or any(change.cause == h.IMPORTED for change in changes)
         for change in changes:
             self._judge(entry, record, change)
         if len(changes) < len(record.changes):

@@ -54,6 +54,8 @@ class HistoryEntry(Wire, frozen=True):
     lost: Obstacle | None = None
     lost_count: int = 0
     """The first of its deletions that cannot be undone, and their number."""
+    imported: bool = False
+    """Whether a migration or an import made it."""
 
 
 class HistoryGap(Wire, frozen=True):
