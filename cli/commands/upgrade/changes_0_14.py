@@ -50,4 +50,5 @@ NOTES: tuple[str, ...] = (
     "lictor apply refuses a plan above 448 KiB that it cannot write in a safe order.",
     "A sidecar that cannot renew its certificate while others can makes no new calls on its open sessions.",
     "lictor import needs -overwrite for the objects that were changed in Lictor since the last import.",
+    "A command that lictor connect runs is killed if its sidecar dies.",
 )

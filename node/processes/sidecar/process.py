@@ -23,6 +23,7 @@ from node.processes.sidecar.reload import reload_report
 from node.processes.sidecar.run import DRAIN_ANNOUNCE_S, Runner
 from node.processes.sidecar.successor import Predecessor, get_predecessor
 from node.processes.sidecar.upstreams import environment
+from node.processes.sidecar.wrapped import witness
 from node.processes.sidecar.wrapped.relay import (
     IGNORED_SIGNALS,
     JOB_CONTROL_SIGNALS,
@@ -115,15 +116,19 @@ class SidecarProcess:
             return
         sockets = runner.sidecar.sockets.all() | ({CONTROL_SOCKET: namespace.control} if namespace else {})
         await self._restart.hand_over([runner], sockets)
-        if (keeper := self._restart.keeper) is not None and namespace is not None and namespace.private is not None:
-            self._watchers.append(asyncio.ensure_future(self._stop_with_replacement(namespace, keeper)))
+        if (keeper := self._restart.keeper) is not None and self._plan.command:
+            self._watchers.append(asyncio.ensure_future(self._stop_with_replacement(keeper)))
 
-    async def _stop_with_replacement(self, namespace: AppNamespace, keeper: Keeper) -> None:
-        """Kill the app if the sidecar that replaced this one dies, because the app has no network without it."""
+    async def _stop_with_replacement(self, keeper: Keeper) -> None:
+        """Kill the app if the sidecar that replaced this one dies, as it is killed when this one dies."""
         await keeper.wait()
-        if not keeper.stop_requested:
-            self.runner.fatal_error = f"the sidecar (process {keeper.pid}) has exited, so the app was killed"
-            namespace.kill_app()
+        if keeper.stop_requested:
+            return
+        self.runner.fatal_error = f"the sidecar (process {keeper.pid}) has exited, so the app was killed"
+        if self._namespace is not None and self._namespace.private is not None:
+            self._namespace.kill_app()
+        elif self._child is not None:
+            await asyncio.to_thread(witness.kill_tree, self._child.pid)
 
     async def _run_command(self) -> int:
         """Run the child, and report it if it fails unasked."""
@@ -168,6 +173,7 @@ class SidecarProcess:
         """Run in the child, between fork and exec."""
         if self._relay is not None:
             self._relay.prepare_child()
+            self._relay.tie_child()  # it would reach the upstreams of the next sidecar on these ports
         if self._open_files:
             lower_limit(self._open_files)
         if self._namespace is not None and self._namespace.private is not None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pty
+import re
 import select
 import signal
 import subprocess
@@ -17,6 +19,7 @@ import psutil
 import pytest
 
 from cli.api.client import Api
+from node.processes.sidecar.app_process import wait_for_exit
 from tests.hosts.cluster import wait_until
 from tests.support.nodes.dev_agent import LICTOR, dev_agent
 from tests.support.promises import PATIENCE_S
@@ -85,7 +88,9 @@ class Wrapper:
 
 
 @contextmanager
-def wrapped(agent: str, log: Path, *words: str) -> Iterator[Wrapper]:
+def wrapped(
+    agent: str, log: Path, *words: str, app: tuple[str, ...] = (sys.executable, "-c", APP)
+) -> Iterator[Wrapper]:
     terminal, stdin = pty.openpty()
     command = [
         sys.executable,
@@ -96,9 +101,7 @@ def wrapped(agent: str, log: Path, *words: str) -> Iterator[Wrapper]:
         "-http-addr",
         agent,
         "--",
-        sys.executable,
-        "-c",
-        APP,
+        *app,
     ]
     environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
     with (
@@ -195,3 +198,19 @@ def test_sigint_stops_a_background_job_of_a_script(agent: str, words: str) -> No
     command = [*LICTOR, *words.split(), "-http-addr", agent, "--", "sh", "-c", "kill -INT $PPID; exec sleep 600"]
     result = subprocess.run(["sh", "-c", '"$@" & wait $!', "sh", *command], timeout=2 * PATIENCE_S, check=False)
     assert result.returncode == 130
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_command_and_its_children_die_with_their_sidecar(agent: str, tmp_path: Path, is_reloaded: bool) -> None:
+    """They would otherwise reach the upstreams of the next sidecar that gets those ports."""
+    log = tmp_path / "log"
+    script = ("sh", "-c", "trap '' TERM HUP; sleep 600 & echo $$ $!; wait")
+    with wrapped(agent, log, "connect", "-register", "-name", f"killed-{is_reloaded:d}", app=script) as sidecar:
+        processes = [psutil.Process(int(pid)) for pid in sidecar.line().split()]
+        pid = sidecar.process.pid
+        if is_reloaded:
+            wait_until(lambda: "is ready" in log.read_text())
+            sidecar.process.send_signal(signal.SIGUSR2)
+            pid = int(wait_until(lambda: re.search(r"(\d+) is the sidecar now", log.read_text()))[1])
+        os.kill(pid, signal.SIGKILL)
+        asyncio.run(asyncio.wait_for(wait_for_exit(processes), PATIENCE_S))

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, adopt_orphans, reap_orphans, was_stopped
 from node.host.service_manager import stored_descriptors
+from node.processes.sidecar.wrapped import witness
 from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 
 JOB_CONTROL_SIGNALS: frozenset[int] = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
@@ -80,9 +81,14 @@ class SignalRelay:
 
     def close(self) -> None:
         """End the witness."""
-        self._socket.close()
         self._witness.kill()
         self._witness.wait()
+        self._socket.close()
+
+    def tie_child(self) -> None:
+        """Have the command and its descendants killed if this process dies. Call between fork and exec."""
+        with suppress(OSError):  # the witness was killed
+            self._socket.send(witness.GUARD + os.getpid().to_bytes(witness.PID_BYTES))
 
     def prepare_child(self) -> None:
         """Let the command inherit the signals that this process was started to ignore. Call between fork and exec."""
@@ -98,7 +104,7 @@ class SignalRelay:
             self._socket.send(bytes([number]))
             is_for_group = self._socket.recv(1) == b"\1"
         except OSError:
-            self._socket.close()  # from now on, signals may arrive twice, but none is lost
+            self.close()  # from now on, signals may arrive twice, but none is lost
             return False
         if is_for_group and number in JOB_CONTROL_SIGNALS:
             handler = signal.signal(number, signal.SIG_DFL)
