@@ -38,6 +38,10 @@ class IsCopy(CliError):
         self.original = original
 
 
+class IsOthersNode(CliError):
+    """A node with this file's ``data_dir`` is running, but belongs to another project."""
+
+
 def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
     """Raise `IsCopy` if a directory's record points to the data of the directory that it was copied from."""
     record = layout.record
@@ -49,6 +53,19 @@ def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
         has_original = origin.record_file.exists() and (record.directory or _has_copied_file(layout, origin, config))
         if has_original or _has_copied_data(layout, origin, config):
             raise IsCopy(layout, origin)
+
+
+def require_own_node(layout: Layout, config: ClusterConfig, name: str) -> None:
+    """Raise `IsOthersNode` if a running node belongs to another project's file, which names the same ``data_dir``."""
+    data_dir = config.nodes[name].data_dir
+    file = _last_file(data_dir)
+    if file in (None, layout.config.resolve(), config.path.resolve()) or _holds_data(layout, config):
+        return
+    if file is not None and file.exists():  # otherwise the project was moved
+        raise IsOthersNode(
+            f"{name} runs with the data in {data_dir}, but was started from another file, {file}. Nothing was "
+            "changed. Run the command in that project, or give this one its own data_dir"
+        )
 
 
 def _holds_data(layout: Layout, config: ClusterConfig) -> bool:

@@ -392,6 +392,20 @@ def test_a_copy_neither_stops_nor_removes_data_at_an_absolute_path(project, tmp_
         assert color(copy) == "blue"
 
 
+def test_a_copy_of_the_file_does_not_stop_a_node_that_was_started_by_hand(project, tmp_path):
+    write(project, cluster=f'data_dir = "{tmp_path / "state"}"')
+    with background(project, "agent -config cluster.toml -node server-1") as agent:
+        wait_until(lambda: project.run("cluster wait", code=None).returncode == 0)
+        (tmp_path / "copy").mkdir()
+        shutil.copy(project.directory / "cluster.toml", tmp_path / "copy")
+        for command in ("cluster kill server-1", "cluster down", "cluster down -remove", UP):
+            refused = Project(tmp_path / "copy").run(command, code=1)
+            assert str(project.directory / "cluster.toml") in refused.stderr
+        assert agent.poll() is None
+        project.run("cluster down")
+        assert agent.wait(PATIENCE_S) == 0
+
+
 def test_a_copy_of_a_generated_cluster_has_no_processes(project, tmp_path):
     project.run("cluster up -servers 1 -clients 0 -port-offset auto")
     before = pids(project)
