@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from proxy.errors import PortUnavailable
 from proxy.listeners.sockets import bind, share
@@ -17,6 +17,9 @@ NAME_MAX = 200
 """Longest socket name; service managers accept up to 255 characters."""
 CLOSE_WAIT_S = 2.0
 """How long the service manager may take to close a socket."""
+WORKER_KIND = "worker"
+"""Begins the kinds of the sockets that workers have bound. Only a reload passes them on: after a restart with other
+options, they would occupy their ports."""
 Keep = Callable[[str, socket.socket], None]
 
 
@@ -94,6 +97,12 @@ class SocketStore:
         self._retry_bind_until = time.monotonic() + CLOSE_WAIT_S
         return None
 
+    def take_all(self, kind: str) -> dict[str, socket.socket]:
+        """Return the inherited sockets of a kind, by name."""
+        prefix = f"{kind} "
+        names = [name for name in self._inherited if name.startswith(prefix)]
+        return {unquote(name.removeprefix(prefix)): self._inherited.pop(name) for name in names}
+
     def keep(self, kind: str, sockets: Mapping[str, socket.socket]) -> None:
         """Keep these sockets for the next process, replacing those of the same kind."""
         before = self._current.get(kind, {})
@@ -106,6 +115,8 @@ class SocketStore:
         return self._current.get(kind, {})
 
     def _notify(self, kind: str, before: Mapping[str, socket.socket]) -> None:
+        if kind.startswith(WORKER_KIND):
+            return
         current = self._current[kind]
         for name, sock in before.items():
             if current.get(name) is not sock:

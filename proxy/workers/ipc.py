@@ -41,8 +41,13 @@ class Init(msgspec.Struct, tag="begin"):
     forward_log: bool = False
     """Whether the parent accepts :class:`Logged`."""
     sockets_fd: int = -1
-    """A datagram socket over which the parent passes the sockets for :class:`Intercept`."""
+    """A datagram socket over which the parent passes the sockets for :class:`Intercept`.
+
+    The worker sends back each listening socket that it opens, with its name, and the name of each that it closes.
+    """
     log_json: bool = False
+    own_fds: dict[str, int] | None = None
+    """The sockets that its predecessor has opened, by name. None if the parent, up to 0.13.0, keeps none."""
 
 
 class Configure(msgspec.Struct, tag="configure"):

@@ -77,7 +77,7 @@ class WorkerPool:
         ]
 
     async def _spawn(self, index: int) -> WorkerProcess:
-        return await WorkerProcess.start(index, *self._sockets.descriptors(index), self._options)
+        return await WorkerProcess.start(index, self._sockets, self._options)
 
     async def _keep_running(
         self, index: int, on_start: Callable[[WorkerProcess], None], on_exit: Callable[[WorkerProcess], None]

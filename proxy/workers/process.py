@@ -9,10 +9,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from proxy.errors import ProxyError
+from proxy.listeners.socket_store import NAME_MAX
 from proxy.listeners.transparent import OnUse
 from proxy.logs.backlog import printed
 from proxy.logs.formats import uses_json
@@ -33,6 +35,7 @@ from proxy.workers.ipc import (
     UnknownKeys,
     UpstreamsUsed,
 )
+from proxy.workers.sockets import WorkerSockets
 from raftstate.model.proxy.breakdown import BreakdownRow, merged_rows
 from raftstate.model.proxy.request_limits import Demand, merge_demands
 
@@ -69,10 +72,11 @@ class WorkerProcess:
         self.on_upstream_use: OnUse = lambda names: None
 
     @classmethod
-    async def start(
-        cls, index: int, public_fd: int, upstream_fds: dict[str, int], options: SidecarOptions
-    ) -> WorkerProcess:
-        """Start a process that serves on these listening sockets. Raises OSError."""
+    async def start(cls, index: int, listening: WorkerSockets, options: SidecarOptions) -> WorkerProcess:
+        """Start a process that serves on its share of the listening sockets. Raises OSError."""
+        public_fd, upstream_fds = listening.descriptors(index)
+        own_fds = listening.own_descriptors(index)
+        listening_fds = (public_fd, *upstream_fds.values(), *own_fds.values())
         parent_sock, worker_sock = socket.socketpair()
         sockets, worker_sockets = socket.socketpair(type=socket.SOCK_DGRAM)
         sockets.setblocking(False)
@@ -83,7 +87,7 @@ class WorkerProcess:
             process = subprocess.Popen(  # noqa: ASYNC220 - blocks for milliseconds, once per worker
                 [sys.executable, "-PXlictor", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
-                pass_fds=(worker_sock.fileno(), sockets_fd, public_fd, *namespace_fds, *upstream_fds.values()),
+                pass_fds=(worker_sock.fileno(), sockets_fd, *namespace_fds, *listening_fds),
                 env={**os.environ, "PYTHONPATH": _ROOT + (os.pathsep + path if path else "")},
             )
         finally:
@@ -91,6 +95,7 @@ class WorkerProcess:
             worker_sockets.close()
         reader, writer = await adopt_streams(parent_sock)
         worker = cls(index, process, Link(reader, writer, FromWorker), sockets)
+        asyncio.get_running_loop().add_reader(sockets, worker._pass_socket_to, listening)
         worker_options, log_level = (
             replace(options, shared=True, worker=index),
             logging.getLogger().getEffectiveLevel(),
@@ -104,9 +109,16 @@ class WorkerProcess:
                 forward_log=True,
                 sockets_fd=sockets_fd,
                 log_json=uses_json(),
+                own_fds=own_fds,
             )
         )
         return worker
+
+    def _pass_socket_to(self, listening: WorkerSockets) -> None:
+        """Receive the worker's notice that it has opened or closed a listening socket."""
+        with suppress(BlockingIOError, ConnectionError):
+            name, descriptors, _, _ = socket.recv_fds(self._sockets, NAME_MAX * 2, 1)
+            listening.hold(self.index, name.decode(), socket.socket(fileno=descriptors[0]) if descriptors else None)
 
     def listen(self, listeners: Sequence[socket.socket], host_ports: frozenset[int]) -> None:
         """Pass the listeners of transparent mode to the worker."""
@@ -168,6 +180,8 @@ class WorkerProcess:
             waiter.cancel()
         self.reports.clear()
         self.link.close()
+        if self._sockets.fileno() >= 0:
+            asyncio.get_running_loop().remove_reader(self._sockets)
         self._sockets.close()
 
     async def wait_applied(self, number: int) -> None:

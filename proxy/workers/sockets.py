@@ -1,15 +1,17 @@
 """The listening sockets of a worker group: for each port, one per worker (SO_REUSEPORT).
 
 The parent keeps all of them open, so that connections queued for a worker that died are served by its replacement.
+That includes the ports that workers open when they are configured, such as a gateway's, so a reload passes those on.
 """
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
+from urllib.parse import unquote
 
 from proxy.errors import PortUnavailable
-from proxy.listeners.socket_store import SocketStore, shared_names
+from proxy.listeners.socket_store import WORKER_KIND, SocketStore, shared_names, stored_name
 from proxy.listeners.sockets import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT
 from proxy.listeners.standby import unless_standby
 from proxy.roles.options import SidecarOptions
@@ -24,10 +26,14 @@ class WorkerSockets:
         self.mesh: list[socket.socket] = []
         self.upstreams: dict[str, list[socket.socket]] = {}
         self._store, self._workers = store, workers
+        self._kinds = [f"{WORKER_KIND} {worker}" for worker in range(workers)]
+        self._is_closed = False
 
     def bind(self, options: SidecarOptions) -> None:
         """Bind the mesh port and the upstreams' ports. Raises :class:`PortUnavailable`."""
         store, count = self._store, self._workers
+        for kind in self._kinds:
+            store.keep(kind, store.take_all(kind))
         self.mesh = store.bind_shared(
             "public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT, count
         )
@@ -43,6 +49,22 @@ class WorkerSockets:
     def descriptors(self, worker: int) -> tuple[int, dict[str, int]]:
         """Return one worker's mesh port descriptor, and its upstream descriptors by name."""
         return self.mesh[worker].fileno(), {name: socks[worker].fileno() for name, socks in self.upstreams.items()}
+
+    def own_descriptors(self, worker: int) -> dict[str, int]:
+        """Return the sockets that a worker's predecessor has bound, by the names in its own store."""
+        return {stored_name(name): sock.fileno() for name, sock in self._store.current(self._kinds[worker]).items()}
+
+    def hold(self, worker: int, stored: str, sock: socket.socket | None) -> None:
+        """Keep a copy of a socket that a worker has bound. None means that it has closed the one of that name."""
+        held = dict(self._store.current(self._kinds[worker]))
+        name = unquote(stored)
+        if (previous := held.pop(name, None)) is not None:
+            previous.close()
+        if sock is not None and self._is_closed:
+            sock.close()
+        elif sock is not None:
+            held[name] = sock
+        self._store.keep(self._kinds[worker], held)
 
     def close_unused(self, upstreams: Sequence[SidecarUpstream]) -> None:
         """Close the sockets of upstreams that were removed or have moved. Workers bind new addresses themselves."""
@@ -63,7 +85,9 @@ class WorkerSockets:
 
     def close(self) -> None:
         """Close all sockets. Idempotent."""
-        for socks in (self.mesh, *self.upstreams.values()):
+        self._is_closed = True
+        held = (self._store.current(kind).values() for kind in self._kinds)
+        for socks in (self.mesh, *self.upstreams.values(), *held):
             for sock in socks:
                 sock.close()
         self.upstreams = {}

@@ -11,10 +11,12 @@ import logging
 import socket
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import msgspec
 
 from proxy.errors import ProxyError
+from proxy.listeners.socket_store import SocketStore, stored_name
 from proxy.logs.backlog import LogBacklog
 from proxy.logs.formats import proxy_handler, use_json
 from proxy.logs.serving_output import serving_output
@@ -55,7 +57,7 @@ class Worker:
 
     def __init__(self, link: Link, init: Init) -> None:
         self._link = link
-        self._proxy = Proxy(init.options)
+        self._proxy = Proxy(init.options, _socket_store(init))
         self._proxy.adopt(
             socket.socket(fileno=init.public_fd),
             {name: socket.socket(fileno=fd) for name, fd in init.upstream_fds.items()},
@@ -74,6 +76,7 @@ class Worker:
             return
         # Apply it before the listeners open: the app's first call must not find an upstream without instances.
         await proxy.apply(self._delta_decoder.apply_delta(first.update))
+        proxy.sockets.finish_startup()
         proxy_task = asyncio.ensure_future(proxy.run(_no_updates()))
         receive_task = asyncio.ensure_future(self._receive_messages())
         await asyncio.sleep(0)  # let the proxy start serving
@@ -127,6 +130,24 @@ class Worker:
             breakdown=proxy.take_breakdown(),
             **msgspec.structs.asdict(proxy.report()),
         )
+
+
+def _socket_store(init: Init) -> SocketStore:
+    """Return a store whose sockets the parent keeps for this worker's successor."""
+    if init.own_fds is None:
+        return SocketStore()
+    parents_names = {stored_name("upstream", name) for name in init.upstream_fds}
+
+    def notify(name: str, sock: socket.socket | None = None) -> None:
+        if name in parents_names:
+            return
+        with socket.fromfd(init.sockets_fd, socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+            with suppress(ConnectionError):  # the parent has ended
+                socket.send_fds(channel, [name.encode()], [] if sock is None else [sock.fileno()])
+
+    store = SocketStore({name: socket.socket(fileno=fd) for name, fd in init.own_fds.items()}, notify, notify)
+    store.inherited = False  # the parent decides when the configuration is complete
+    return store
 
 
 async def _no_updates() -> AsyncIterator[SidecarUpdate]:

@@ -21,11 +21,11 @@ STOP_S = 15.0
 
 
 @contextlib.contextmanager
-def running(*command: str, log: Path) -> Iterator[None]:
+def running(*command: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program in the background until the block exits."""
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT) as process:
         try:
-            yield
+            yield process
         finally:
             ask_to_stop(process)
             try:
