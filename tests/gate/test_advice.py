@@ -13,6 +13,7 @@ IN_OTHER_FILES = {
     Advice("canaries.CANARY_RUNNING", "canary status"): "tests/e2e/traffic/test_canary.py",
     Advice("canaries.CANARY_PAUSED", "canary status"): "tests/e2e/traffic/test_canary.py",
     Advice("canaries.CANARY_ROLLED_BACK", "canary reset"): "tests/e2e/traffic/test_canary.py",
+    Advice("canaries.CANARY_LATER_VERSION", "canary reset"): "tests/e2e/traffic/test_after_canary.py",
     Advice("actions.AUTOMATIC_ACTION", "history"): "tests/simulation/cluster/misleading.py",
     Advice("actions.REMOVAL_HELD", "expel"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.NODE_CUT_OFF", "snapshot save"): "tests/simulation/cluster/misleading.py",

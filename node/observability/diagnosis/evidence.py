@@ -166,6 +166,8 @@ class Evidence:
     orders: Sequence[CertificateStatus] = ()
     """The certificates that the servers obtain through ACME."""
     canaries: Sequence[Canary] = ()
+    rolled_out: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
+    """The mesh endpoints of each service whose rollout has ended."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the token may not read certificates and JWT providers."""
     protection: ProtectionStatus | None = None

@@ -25,3 +25,10 @@ CANARY_ROLLED_BACK = Code(
     "the canary {version} of {service} was rolled back: {reason}",
     "start a rollout of a fixed version; or remove its instances, and run: lictor canary reset {service!q}",
 )
+CANARY_LATER_VERSION = Code(
+    "canary-later-version",
+    "canary",
+    WARNING,
+    "{version} of {service} gets no calls, because the last rollout sends them all to another version",
+    "start a rollout of it; or, to send calls to all versions, run: lictor canary reset {service!q}",
+)
