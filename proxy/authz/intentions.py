@@ -17,9 +17,10 @@ from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.key_refresh import KeyWait
 from proxy.authz.other_spellings import OtherSpellings, Side, has_capitals, restricted
-from proxy.authz.permission import CompiledPermission, compile_permission, matches_on_path
+from proxy.authz.permission import CompiledPermission, compile_permission, matches_on_path, permission_shortlist
 from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
+from proxy.matching.shortlist import Shortlist
 from proxy.message.local_reply import LocalReply
 from raftstate.model.rows.intention import (
     ALLOW,
@@ -100,6 +101,7 @@ class _Rule:
     """The folded names of the headers that the permissions match on."""
     providers: frozenset[str] = frozenset()
     """The JWT providers that the intention names."""
+    shortlist: Shortlist | None = None
     pending: Intention | None = None
     """The intention, until its permissions are compiled.
 
@@ -108,6 +110,7 @@ class _Rule:
 
     def compile_permissions(self, intention: Intention) -> None:
         self.permissions = tuple([compile_permission(item, intention.jwt) for item in intention.permissions])
+        self.shortlist = permission_shortlist(intention.permissions, self.permissions)
         self.by_jwt = any(item.requirements for item in self.permissions)
         self.headers = frozenset([name.encode() for name in matched_headers(intention.permissions)])
         self.providers = frozenset(provider_names((intention.jwt, *[item.jwt for item in intention.permissions])))
@@ -120,8 +123,13 @@ class _Rule:
     def strictness(self) -> int:
         return 0 if not self.connection.allowed else 1 if self.connection.permissions else 2
 
+    def _candidates(self, request: Request) -> tuple[CompiledPermission, ...]:
+        if self.shortlist is None:
+            return self.permissions
+        return tuple([self.permissions[position] for position in self.shortlist.positions([request])])
+
     def first_match(self, request: Request) -> CompiledPermission | None:
-        for permission in self.permissions:
+        for permission in self._candidates(request):
             if permission.matches(request):
                 return permission
         return None
@@ -148,7 +156,7 @@ class _Rule:
 
         Otherwise ``/;x/admin`` would bypass the permission for ``/admin``, and its JWT requirement.
         """
-        for permission in self.permissions:
+        for permission in self._candidates(request):
             if permission is last or permission.may_require_jwt(request):
                 requirements += tuple([item for item in permission.requirements if item not in requirements])
             if permission is last:

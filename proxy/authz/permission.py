@@ -19,7 +19,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from proxy.authz.request import AmbiguousPath, Request, normalize_path
-from proxy.matching.patterns import full_match, value_test
+from proxy.matching.patterns import full_match, header_text, required_header_regex, value_test
+from proxy.matching.shortlist import HEADER, PATH, RequiredRegex, Shortlist, shortlist_of
 from proxy.message.headers import folded
 from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.rows.jwt import JwtRequirement
@@ -87,6 +88,27 @@ def compile_permission(permission: Permission, intention_jwt: JwtRequirement | N
     return CompiledPermission(
         allow, methods, conditions, requirements=requirements, loose_conditions=loose_conditions
     )
+
+
+def permission_shortlist(
+    written: tuple[Permission, ...], compiled: tuple[CompiledPermission, ...]
+) -> Shortlist | None:
+    """Return the shortlist of permissions. It keeps the invalid ones, and those that match only loosely."""
+    rules = [None if item.problem else _required_regex(written[at].http) for at, item in enumerate(compiled)]
+    return shortlist_of(rules, _texts)
+
+
+def _required_regex(http: HTTPMatch) -> RequiredRegex | None:
+    if http.path_regex and "%" not in http.path_regex:
+        return RequiredRegex(PATH, "", http.path_regex)
+    header = required_header_regex(http.header)
+    return None if header is None else RequiredRegex(HEADER, header.name.lower(), header.regex)
+
+
+def _texts(request: Request, subject: str, name: str) -> list[str]:
+    if subject == PATH:
+        return [request.path, request.bare_path] if request.bare_path else [request.path]
+    return [header_text(value) for value in _with_elements(request.values(folded(name.encode())))]
 
 
 def check_permission(permission: Permission) -> str:

@@ -12,7 +12,8 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from proxy.matching.header_lookup import header_values
-from proxy.matching.patterns import full_match, value_test
+from proxy.matching.patterns import full_match, header_text, required_header_regex, value_test
+from proxy.matching.shortlist import HEADER, PARAMETER, PATH, RequiredRegex, Shortlist, shortlist_of
 from proxy.message.head import RequestView
 from raftstate.model.proxy.plan import Match, QueryCondition
 from raftstate.model.rows.intention import HeaderMatch
@@ -108,6 +109,32 @@ class Conditions:
     def matches_any(self, spellings: list[DecodedRequest]) -> bool:
         """Return whether any spelling of a request (its percent-encoded variants) matches all conditions."""
         return any(self.matches(spelling) for spelling in spellings)
+
+
+def route_shortlist(matches: list[Match]) -> Shortlist | None:
+    """Return the shortlist of routes, which takes each request as a `DecodedRequest`."""
+    return shortlist_of([_required_regex(match) for match in matches], _texts)
+
+
+def _required_regex(match: Match) -> RequiredRegex | None:
+    if match.path_regex:
+        return RequiredRegex(PATH, "", "(?i)" + match.path_regex if match.case_insensitive else match.path_regex)
+    header = required_header_regex(match.header)
+    if header is not None:
+        return RequiredRegex(HEADER, header.name.lower(), header.regex)
+    for condition in match.query_param:
+        if not condition.present and not condition.exact:
+            return RequiredRegex(PARAMETER, condition.name, condition.regex)
+    return None
+
+
+def _texts(request: DecodedRequest, subject: str, name: str) -> list[str]:
+    if subject == PATH:
+        return [request.path]
+    if subject == HEADER:
+        return [header_text(value) for value in request.values(name.encode())]
+    parameter = request.parameter(name)
+    return [] if parameter is None else [parameter]
 
 
 def _path(match: Match) -> _Test:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from proxy.matching.header_lookup import with_protocol_case
 from raftstate.model.rows.intention import HeaderMatch
@@ -38,11 +38,20 @@ def _plain_test(match: HeaderMatch) -> Callable[[bytes], bool]:
     if match.contains:
         return lambda value: expected in value
     matches = full_match(match.regex)
-    # Bytes that are not UTF-8 are read as Latin-1, since "." would not match them otherwise.
-    return lambda value: matches(_text(value))
+    return lambda value: matches(header_text(value))
 
 
-def _text(value: bytes) -> str:
+def required_header_regex(matches: Sequence[HeaderMatch]) -> HeaderMatch | None:
+    """Return the first condition that only a value with a match of its regex can meet."""
+    for match in matches:
+        has_other_test = match.present or bool(match.exact or match.prefix or match.suffix or match.contains)
+        if match.regex and not (has_other_test or match.invert or match.ignore_case):
+            return with_protocol_case(match)
+    return None
+
+
+def header_text(value: bytes) -> str:
+    """Decode a value for a regex. Bytes that are not UTF-8 are read as Latin-1, since ``.`` would not match them."""
     try:
         return value.decode()
     except UnicodeDecodeError:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from itertools import accumulate
 
 from proxy.clusters.balancer import Balancer
-from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.matching.conditions import Conditions, DecodedRequest, route_shortlist
 from proxy.message.head import RequestView
 from proxy.router.request_hash import sticky_position
 from proxy.router.route import Destination
@@ -70,6 +70,8 @@ class CompiledRouter:
         self.node = node
         self._routes = node.routes
         self._conditions = [Conditions(route.match) for route in node.routes]
+        self._shortlist = route_shortlist([route.match for route in node.routes])
+        self._all_positions = list(range(len(node.routes)))
         self.unconditional = self._conditions[0].always
         """Whether every request takes the first route."""
 
@@ -79,15 +81,15 @@ class CompiledRouter:
             if self.unconditional:
                 return self._routes[0]
             request = DecodedRequest(view)
-            for position, conditions in enumerate(self._conditions):
-                if conditions.matches(request):
+            for position in self._all_positions if self._shortlist is None else self._shortlist.positions([request]):
+                if self._conditions[position].matches(request):
                     return self._routes[position]
         return self._routes[-1]
 
     def match_any(self, spellings: list[DecodedRequest]) -> Route:
         """Return the first route that matches any of a request's spellings (its percent-encoded variants)."""
-        for position, conditions in enumerate(self._conditions):
-            if conditions.matches_any(spellings):
+        for position in self._all_positions if self._shortlist is None else self._shortlist.positions(spellings):
+            if self._conditions[position].matches_any(spellings):
                 return self._routes[position]
         return self._routes[-1]
 

@@ -1,7 +1,7 @@
 """Finds the rule that a request at a gateway matches, by its host and path. Pure.
 
-Lookup time does not depend on the number of hosts, exact paths or prefixes; only regular expressions, and
-matches with the same path, are tried in turn. When a route changes, only that route is reindexed.
+Lookup time does not depend on the number of hosts, exact paths or prefixes. Regular expressions are matched in one
+pass, and only matches with the same path are tried in turn. When a route changes, only that route is reindexed.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter, neg
 from typing import Final
 
-from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.matching.conditions import Conditions, DecodedRequest, route_shortlist
+from proxy.matching.shortlist import PATTERNS_MIN, Shortlist
 from proxy.router.plan_nodes import Weights
 from raftstate.model.proxy.plan import Backend, GatewayRoute, GatewayRule, Match, precedence
 from raftstate.model.values.keyed_changes import changed_items
@@ -87,16 +88,20 @@ class _PathTable:
     def __init__(self) -> None:
         self.buckets: dict[str, list[IndexedMatch]] = {}
         self._prefixes = _Lengths()
+        self._shortlists: dict[str, Shortlist | None] = {}
+        """By bucket, compiled on first use."""
 
     def add(self, matches: Sequence[IndexedMatch]) -> None:
         for match in matches:
             key = match.bucket
             if key not in self.buckets and key[0] == _PREFIX:
                 self._prefixes.add(len(key) - 1)
+            self._shortlists.pop(key, None)
             insort(self.buckets.setdefault(key, []), match, key=_rank)
 
     def remove(self, route: str, matches: Sequence[IndexedMatch]) -> None:
         for key in {match.bucket for match in matches}:
+            self._shortlists.pop(key, None)
             self.buckets[key] = [item for item in self.buckets[key] if item.route != route]
             if not self.buckets[key]:
                 del self.buckets[key]
@@ -116,10 +121,16 @@ class _PathTable:
     def _first(self, key: str, request: DecodedRequest) -> IndexedMatch | None:
         bucket = self.buckets.get(key)
         if bucket is not None:
-            for item in bucket:
+            for item in bucket if len(bucket) < PATTERNS_MIN else self._candidates(key, bucket, request):
                 if item.conditions.always or item.conditions.matches(request):
                     return item
         return None
+
+    def _candidates(self, key: str, bucket: list[IndexedMatch], request: DecodedRequest) -> list[IndexedMatch]:
+        if key not in self._shortlists:
+            self._shortlists[key] = route_shortlist([item.match for item in bucket])
+        shortlist = self._shortlists[key]
+        return bucket if shortlist is None else [bucket[position] for position in shortlist.positions([request])]
 
 
 class _Host:

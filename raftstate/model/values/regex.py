@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 MEMORY_BYTES = 1 << 20
+SET_MEMORY_BYTES = 8 << 20
 
 
 def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
@@ -20,3 +22,20 @@ def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
     except re2.error as error:
         reason = error.args[0] if error.args else "does not compile"
         raise ValueError(reason.decode(errors="replace") if isinstance(reason, bytes) else reason) from None
+
+
+def compile_set(patterns: Iterable[str]) -> Any:
+    """Compile patterns that match whole texts into one ``re2.Set``; None if one is invalid, or all are too large."""
+    import re2
+
+    options = re2.Options()
+    options.max_mem = SET_MEMORY_BYTES
+    options.log_errors = False
+    compiled = re2.Set.FullMatchSet(options)
+    try:
+        for pattern in patterns:
+            compiled.Add(pattern)
+        compiled.Compile()
+    except (re2.error, UnicodeError):
+        return None
+    return compiled
