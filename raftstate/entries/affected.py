@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.compiler import compile_plan
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
+from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER
@@ -22,6 +23,19 @@ Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
 _CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 """The kinds of entries that define the routing of the service that they are named after."""
+REFERRING_KINDS = frozenset((*_CHAIN_KINDS, REQUEST_TESTS.name))
+"""The kinds of entries that a change to another service's entries can make invalid."""
+
+
+def references_in(kind: str, entry: Mapping[str, Any] | None) -> Iterator[str]:
+    """Yield the services on which an entry's validity depends."""
+    if entry is not None and kind in REFERRING_KINDS:
+        yield from KINDS[kind].references(entry)
+
+
+def references_of(changes: Changes) -> list[str]:
+    """Return the services on which the validity of these entries depends."""
+    return [name for (kind, _), entry in changes.items() for name in references_in(kind, entry)]
 
 
 def apply_changes(changes: Changes, entries: Entries) -> Entries:

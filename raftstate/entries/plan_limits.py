@@ -35,6 +35,7 @@ WRITE_STEPS, SERVICE_STEPS = 100_000, 100
 """The step budget for all plans that one write affects: a base amount, plus an amount per plan."""
 GATEWAY_PARTS_MAX = 100_000
 """The limit for all listeners of a gateway together, if it has more than :data:`FEW_LISTENERS`."""
+GATEWAY_KINDS = (API_GATEWAY.name, INGRESS)
 FEW_LISTENERS = 4
 """With at most this many listeners, a gateway's size is proportional to the size of its entries."""
 
@@ -171,6 +172,11 @@ def _change_parts(change: HeaderChange) -> int:
 # Gateways
 
 
+def has_many_listeners(kind: str, entry: Entry | None) -> bool:
+    """Whether an entry is a gateway whose size is checked. That needs all entries, not only the related ones."""
+    return kind in GATEWAY_KINDS and len((entry or {}).get("Listeners") or ()) > FEW_LISTENERS
+
+
 def _gateways(changes: Changes, entries: Entries, *, include_all: bool) -> list[str]:
     """Return the gateways with many listeners that the changes may enlarge."""
     changed_names = {name for _, name in changes}
@@ -180,9 +186,7 @@ def _gateways(changes: Changes, entries: Entries, *, include_all: bool) -> list[
     return sorted(
         name
         for (kind, name), entry in entries.items()
-        if kind in (API_GATEWAY.name, INGRESS)
-        and (include_all or name in changed_names)
-        and len(entry.get("Listeners") or ()) > FEW_LISTENERS
+        if has_many_listeners(kind, entry) and (include_all or name in changed_names)
     )
 
 

@@ -17,25 +17,30 @@ from raftstate.state.store import Store
 
 def batch(step: Step, command: c.Batch) -> bool:
     """Apply the changes in order. If any change is rejected, the whole batch is rejected."""
-    before = config_entries.all_entries(step.store)
-    changed_keys: set[tuple[str, str]] = set()
+    keys = [
+        (item.command.kind, item.command.name) for item in command.changes if isinstance(item.command, _ENTRY_WRITES)
+    ]
+    before = _stored_entries(step.store, keys)
     for change in command.changes:
         item = change.command
         try:
             if change.index is not None and change.index != _modify_index(step.store, item):
                 raise Refused(CONFLICT, "it has changed since it was read, so nothing was written")
-            if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry):
-                changed_keys.add((item.kind, item.name))
             if _HANDLERS[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
                 raise Refused(CONFLICT, "its check-and-set index does not match, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
     entry_fields.after_batch(step, _stated_entries(command))
-    if changed_keys:
-        after = config_entries.all_entries(step.store)
-        require_unused(step.store, before.keys() - after.keys())
-        config_entries.require_valid_chains(step, {key: after.get(key) for key in changed_keys}, before)
+    if keys:
+        after = _stored_entries(step.store, keys)
+        require_unused(step.store, [key for key in before if before[key] is not None and after[key] is None])
+        config_entries.require_valid_chains(step, after, before)
     return True
+
+
+def _stored_entries(store: Store, keys: list[tuple[str, str]]) -> dict[tuple[str, str], dict[str, Any] | None]:
+    rows = store.config_entries.rows
+    return {key: rows[key].entry if key in rows else None for key in keys}
 
 
 def _stated_entries(command: c.Batch) -> set[str]:
@@ -86,6 +91,7 @@ def _modify_index(store: Store, command: Any) -> int:
     return 0 if row is None else int(row.modify_index)
 
 
+_ENTRY_WRITES = (c.SetConfigEntry, c.DeleteConfigEntry)
 _DELETIONS = (c.DeleteIntention, c.DeleteConfigEntry, c.KVDelete, c.DeletePolicy, c.DeleteRole)
 """Commands that may return False just because there was nothing to delete."""
 _HANDLERS: dict[type, Callable[[Step, Any], Any]] = {

@@ -66,6 +66,13 @@ def service_names(store: Store) -> ReadResult:
     return ReadResult(max(changed_at, 1), listing, (("services",),))
 
 
+def spellings(store: Store, names: list[str]) -> ReadResult:
+    """Like `service_names`, but only the services that have one of these names in any spelling, and without tags."""
+    table = store.services
+    found = {other for name in names for other in table.spellings.of(name) if other in table.by_name}
+    return store.result({name: [] for name in sorted(found)}, ("services",))
+
+
 def services(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadResult:
     """Like `service_names`, but the index advances with every instance and node.
 

@@ -48,6 +48,8 @@ class Nodes(Table[str, Node]):
         super().__init__(undo_log)
         self._recent = recent or RecentChanges()
         self.name_by_id: dict[str, str] = {}
+        self.datacenters: dict[str, int] = {}
+        """How many nodes name each datacenter."""
         self.spellings = Spellings()
 
     def reindex(self, key: str, old: Node | None, new: Node | None) -> None:
@@ -61,6 +63,14 @@ class Nodes(Table[str, Node]):
             self.spellings.add(key)
         elif new is None:
             self.spellings.remove(key)
+        self._count_datacenter(old, -1)
+        self._count_datacenter(new, 1)
+
+    def _count_datacenter(self, node: Node | None, difference: int) -> None:
+        if node is None or not node.datacenter:
+            return
+        if count := self.datacenters.pop(node.datacenter, 0) + difference:
+            self.datacenters[node.datacenter] = count
 
 
 class Services(Table[InstanceKey, ServiceInstance]):

@@ -11,7 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.entries import KINDS, BadEntry, check_entry, combined_problem, compile_plan
-from raftstate.entries.affected import Changes, Entries
+from raftstate.entries.affected import Changes, Entries, apply_changes, references_of
 from raftstate.entries.any_case import AnyCaseEntries, EntryKey
 from raftstate.entries.checks import body_fields
 from raftstate.entries.flat_plan import flat_plan
@@ -28,6 +28,7 @@ from raftstate.state.in_use import require_unused
 from raftstate.state.levels import has_default, level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.related_entries import related_entries
 from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step, cas_matches
@@ -52,7 +53,7 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
         raise Refused(INVALID, str(error)) from error
     new_key = (command.kind, command.name)
     if not within_batch:
-        require_valid_chains(step, {key: None, new_key: entry}, all_entries(step.store))
+        require_valid_chains(step, {key: None, new_key: entry})
     if key != new_key:
         step.remove(step.store.config_entries, key, deleted=("config", *key))
     row = ConfigEntry(command.kind, command.name, entry)
@@ -91,7 +92,7 @@ def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False
     if old is not None:
         if not within_batch:
             require_unused(step.store, [key])
-            require_valid_chains(step, {key: None}, all_entries(step.store))
+            require_valid_chains(step, {key: None})
         watch = (("config-kind", command.kind), ("config-all",))
         step.remove(step.store.config_entries, key, *watch, deleted=("config", *key))
     return True
@@ -107,16 +108,21 @@ def as_looked_up(store: Store, entries: Entries) -> Entries:
     return AnyCaseEntries(entries) if ignores_case(store) else entries
 
 
-def require_valid_chains(step: Step, changes: Changes, entries: Entries) -> None:
-    """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
-    entries = as_looked_up(step.store, entries)
+def require_valid_chains(step: Step, changes: Changes, replaced: Changes | None = None) -> None:
+    """Reject changes that would break a valid discovery chain.
+
+    If the store has the changes already, ``replaced`` has the entries that were there before them.
+    """
+    replaced = replaced or {}
+    stored = related_entries(step.store, changes, [*references_of(changes), *references_of(replaced)])
+    entries = as_looked_up(step.store, apply_changes(replaced, stored))
     if problem := combined_problem(changes, entries, datacenter_of(step.store), level=level_of(step.store)):
         raise Refused(INVALID, problem)
 
 
 def datacenter_of(store: Store) -> str:
     """Return this datacenter's name, taken from the catalog's nodes."""
-    return min((node.datacenter for node in store.nodes.rows.values() if node.datacenter), default="dc1")
+    return min(store.nodes.datacenters, default="dc1")
 
 
 class StoredEntries:

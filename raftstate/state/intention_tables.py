@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftstate.model.levels import without_unused_fields
-from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.intention import Intention, needs_http
+from raftstate.model.values.name_case import name_key
 from raftstate.state.changes import WatchKey, folded
 from raftstate.state.table import Group, Table, UndoLog
 
@@ -52,6 +53,8 @@ class Intentions(Table[IntentionKey, Intention]):
         """Like ``by_watch``, with all spellings of a name in one group."""
         self.by_names: dict[tuple[str, str], dict[IntentionKey, Intention]] = {}
         """Intentions by (source name, destination name), ignoring the two service fields."""
+        self.needing_http: dict[str, dict[IntentionKey, Intention]] = {}
+        """The intentions with permissions or a JWT, by their destination service in lower case."""
 
     def digest_input(self, key: IntentionKey, row: Intention) -> Any:
         return without_unused_fields(row, since_level=2)  # 0.3.0 includes the unused fields of level 1
@@ -61,6 +64,8 @@ class Intentions(Table[IntentionKey, Intention]):
             yield self.by_watch, watch
             yield self.by_folded_watch, folded(watch)
         yield self.by_names, (row.source_name, row.destination_name)
+        if needs_http(row):
+            yield self.needing_http, name_key(row.destination_service or row.destination_name)
 
     def reindex(self, key: IntentionKey, old: Intention | None, new: Intention | None) -> None:
         super().reindex(key, old, new)

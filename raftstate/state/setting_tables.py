@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftstate.entries.affected import references_in
 from raftstate.entries.any_case import EntrySpellings
 from raftstate.entries.gateway_trust import TrustCompiler
 from raftstate.entries.key_material import sanitized
@@ -86,6 +87,10 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        self.by_name: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        """By their names in lower case."""
+        self.by_reference: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        """By the lower-case names of the services on which their validity depends."""
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         """``terminating-gateway`` entries, indexed by the lower-case names of their services, including ``*``."""
         self.spellings = EntrySpellings()
@@ -109,6 +114,9 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
 
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind
+        yield self.by_name, name_key(row.name)
+        for name in references_in(row.kind, row.entry):
+            yield self.by_reference, name_key(name)
         if row.kind == TERMINATING_GATEWAY.name:
             for name in {name_key(str(item.get("Name", ""))) for item in row.entry.get("Services") or ()}:
                 yield self.by_external, name

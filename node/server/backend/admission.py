@@ -17,17 +17,19 @@ from node.backend.protocol.wire import command_name
 from node.server.backend.key_admission import KeyAdmission
 from node.tasks import VALIDATION
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
+from raftstate.entries.affected import Changes, references_of
 from raftstate.entries.checks import body_fields
 from raftstate.entries.entry_limits import intention_entry, limit_problem
 from raftstate.entries.ingress import INGRESS
 from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.entries.permissive import permissive_problem
-from raftstate.entries.plan_limits import size_problem
+from raftstate.entries.plan_limits import GATEWAY_KINDS, has_many_listeners, size_problem
 from raftstate.model.rows.intention import Intention
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import config_entries, intentions, service_intentions
 from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.related_entries import related_entries
 from raftstate.state.store import Store
 
 AdmissibleCommand = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
@@ -58,8 +60,9 @@ class Admission:
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
         _require_no_contradiction(self._store(), command)
-        if (check := _LimitCheck(self._store(), command, self._compiler)).is_needed:
-            await VALIDATION.run(check.run)
+        check = _LimitCheck(self._store(), command)
+        if check.is_needed and (changes := await VALIDATION.run(check.run)):
+            await VALIDATION.run(_CombinedCheck(self._store(), changes, self._compiler).run)
         admitted = await self._keys.admit(command)
         return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
 
@@ -67,7 +70,8 @@ class Admission:
 def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
     """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
     _require_no_contradiction(store, command)
-    _LimitCheck(store, command, store.config_entries.listeners).run()
+    if changes := _LimitCheck(store, command).run():
+        _CombinedCheck(store, changes, store.config_entries.listeners).run()
 
 
 def _changes_of(command: AdmissibleCommand) -> list[Any]:
@@ -103,7 +107,7 @@ def _intention_ids(store: Store, changes: list[Any]) -> Iterator[str]:
 class _LimitCheck:
     """Checks the size of a write. Only the constructor reads the store, so :meth:`run` can be called in a thread."""
 
-    def __init__(self, store: Store, command: AdmissibleCommand, compiler: ListenerCompiler) -> None:
+    def __init__(self, store: Store, command: AdmissibleCommand) -> None:
         self._changes = _changes_of(command)
         self._written = [
             (change, config_entries.get(store, change.kind, change.name).value)
@@ -116,18 +120,16 @@ class _LimitCheck:
             if isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt)
         ]
         self.is_needed = bool(self._written or self._intentions)
-        self._entries = config_entries.as_looked_up(store, config_entries.all_entries(store)) if self._written else {}
-        self._datacenter = config_entries.datacenter_of(store) if self._written else ""
-        has_ingress = any(change.kind == INGRESS for change, _ in self._written) or (
-            self._written and store.config_entries.by_kind.get(INGRESS)
-        )
-        self._services = tuple(config_entries.StoredEntries(store).services()) if has_ingress else ()
-        self._compiler = compiler
 
-    def run(self) -> None:
-        """Raise ``Refused`` if the write is too large, or turns on permissive mTLS where that is not allowed."""
+    def run(self) -> Changes:
+        """Raise ``Refused`` if an entry is too large. Return the changes that need a `_CombinedCheck`."""
         for problem in filter(None, self._problems()):
             raise Refused(INVALID, problem)
+        try:
+            changes = dict(_entry_changes(self._changes))
+        except BadEntry:
+            return {}  # the state machine rejects the write
+        return changes if any(entry is not None for entry in changes.values()) else {}
 
     def _problems(self) -> Iterator[str]:
         for change, stored in self._written:
@@ -135,13 +137,32 @@ class _LimitCheck:
         for intention, existing in self._intentions:
             stored = intention_entry(existing) if existing is not None else None
             yield limit_problem(INTENTIONS, intention.destination_name, intention_entry(intention), stored)
-        try:
-            changes = dict(_entry_changes(self._changes))
-        except BadEntry:
-            return  # the state machine rejects the write
-        if any(entry is not None for entry in changes.values()):
-            yield permissive_problem(changes, self._entries)
-            yield size_problem(changes, self._entries, self._datacenter, lambda: self._services, self._compiler)
+
+
+class _CombinedCheck:
+    """Checks valid entries together with the stored ones. Only the constructor reads the store."""
+
+    def __init__(self, store: Store, changes: Changes, compiler: ListenerCompiler) -> None:
+        stored = (row for kind in GATEWAY_KINDS for row in store.config_entries.by_kind.get(kind, {}).values())
+        gateways = [*((row.kind, row.entry) for row in stored), *((key[0], entry) for key, entry in changes.items())]
+        large_kinds = {kind for kind, entry in gateways if has_many_listeners(kind, entry)}
+        if large_kinds:
+            entries = config_entries.all_entries(store)
+        else:
+            entries = related_entries(store, changes, references_of(changes))
+        self._changes = changes
+        self._entries = config_entries.as_looked_up(store, entries)
+        self._datacenter = config_entries.datacenter_of(store)
+        self._services = tuple(config_entries.StoredEntries(store).services()) if INGRESS in large_kinds else ()
+        self._compiler = compiler
+
+    def run(self) -> None:
+        """Raise ``Refused`` if the result is too large, or turns on permissive mTLS where that is not allowed."""
+        problem = permissive_problem(self._changes, self._entries) or size_problem(
+            self._changes, self._entries, self._datacenter, lambda: self._services, self._compiler
+        )
+        if problem:
+            raise Refused(INVALID, problem)
 
 
 def _stored_intention(store: Store, command: c.UpsertIntention) -> Intention | None:

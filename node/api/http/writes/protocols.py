@@ -10,13 +10,18 @@ Validation happens where writes arrive, so data that is already stored keeps wor
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
+
+from msgspec.structs import replace
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
-from node.backend.new_defaults import as_looked_up
+from node.backend.new_defaults import has_default
+from node.errors import Unsupported
 from raftstate.entries import INTENTIONS, KINDS, BadEntry
+from raftstate.entries.affected import references_in
 from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.entries.compiler import SPLITS_MAX, SPLITTER, Budget, OverBudget, compile_plan
 from raftstate.entries.extensions import EXT_AUTHZ, declared_authz
@@ -27,7 +32,8 @@ from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.entries.rate_limits import rate_limits
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import declared_protocol
-from raftstate.model.rows.intention import WILDCARD, Intention
+from raftstate.model.rows.intention import WILDCARD, Intention, needs_http
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.state import commands as c
 
 SERVICE_DEFAULTS = "service-defaults"
@@ -42,29 +48,69 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
     """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
     if not any(map(_can_violate, changes)):
         return
+    changes = tuple([await _resolved(ctx, change) for change in changes])
+    entries, l7_services = await _related(ctx, changes)
+    ignores_case = await has_default(ctx.unfiltered, NAMES_IGNORE_CASE)
+    if new := new_violations(changes, entries, l7_services, ignores_case=ignores_case):
+        raise BadRequest(min(new))
+
+
+def related_parameters(changes: Iterable[Any]) -> dict[str, Any]:
+    """Return the parameters of the query ``config.related`` for commands whose destinations are resolved."""
+    changed = set()
+    services = set()
+    for change in changes:
+        if isinstance(change, c.UpsertIntention) and needs_http(change.intention):
+            services.add(_destination(change.intention))
+        elif isinstance(change, c.SetConfigEntry) and change.kind == INTENTIONS:
+            services.add(change.name)
+        elif isinstance(change, c.SetConfigEntry):
+            changed.add((change.kind, change.name))
+            services.update(references_in(change.kind, change.entry))
+        elif isinstance(change, c.DeleteConfigEntry):
+            changed.add((change.kind, change.name))
+    return {"changed": sorted(changed), "services": sorted(services)}
+
+
+async def _related(ctx: Context, changes: Iterable[Any]) -> tuple[Entries, dict[str, str]]:
+    """Return at least the entries and the L7 intentions that are related to the changes."""
+    if not ctx.is_remote:  # another datacenter does not reveal which entries refer to which
+        with suppress(Unsupported):  # up to 0.13.0
+            related = (await ctx.unfiltered.query("config.related", related_parameters(changes))).value
+            return _by_key(related["Entries"]), related["HttpIntentions"]
     stored = (await ctx.unfiltered.query("config.list", {})).value
-    entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
-    l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    current = await as_looked_up(ctx.unfiltered, dict(entries))
+    return _by_key(stored), {row.id: _destination(row) for row in rows if needs_http(row)}
+
+
+def _by_key(entries: Iterable[Mapping[str, Any]]) -> Entries:
+    return {(entry["Kind"], entry["Name"]): entry for entry in entries}
+
+
+def new_violations(
+    changes: Sequence[Any], stored: Entries, stored_l7_services: Mapping[str, str], *, ignores_case: bool
+) -> set[str]:
+    """Return the `violations` that commands would add. See `_apply` for ``stored_l7_services``. Pure."""
+    entries = dict(stored)
+    l7_services = dict(stored_l7_services)
+    current = AnyCaseEntries(stored) if ignores_case else stored
     before = violations(current, l7_services.values())
     l7_names = {WILDCARD, *l7_services.values()}
     for change in changes:
         if isinstance(current, AnyCaseEntries) and isinstance(change, c.SetConfigEntry | c.DeleteConfigEntry):
             entries.pop(current.stored_key((change.kind, change.name)), None)
-        await _apply(ctx, change, entries, l7_services)
-    after = await as_looked_up(ctx.unfiltered, entries)
+        _apply(change, entries, l7_services)
+    after = AnyCaseEntries(entries) if ignores_case else entries
     new = violations(after, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
         if change.name not in l7_names and not (
             declared_protocol(after, change.name) or _splits_http(after, change.name)
         ):
             new.add(_not_http_reason(change.name, "tcp"))
-    if new:
-        raise BadRequest(min(new))
+    return new
 
 
-async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any], l7_services: dict[str, str]) -> None:
+def _apply(change: Any, entries: dict[tuple[str, str], Any], l7_services: dict[str, str]) -> None:
     """Apply a change to ``entries`` and to ``l7_services``, which maps the IDs of L7 intentions to their services."""
     match change:
         case c.SetConfigEntry(kind=kind, name=name) if kind == INTENTIONS:
@@ -76,8 +122,8 @@ async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any],
             entries[kind, name] = entry
         case c.DeleteConfigEntry(kind=kind, name=name):
             entries.pop((kind, name), None)
-        case c.UpsertIntention(intention=row) if _is_l7(row):
-            l7_services[row.id] = await _destination(ctx, change)
+        case c.UpsertIntention(intention=row) if needs_http(row):
+            l7_services[row.id] = _destination(row)
         case c.UpsertIntention(intention=row):
             l7_services.pop(row.id, None)
         case c.DeleteIntention(id=id):
@@ -189,17 +235,12 @@ def _not_http_reason(service: str, protocol: str) -> str:
 def _can_violate(change: Any) -> bool:
     """Whether a command can cause a violation."""
     if isinstance(change, c.UpsertIntention):
-        return _is_l7(change.intention)
+        return needs_http(change.intention)
     if isinstance(change, c.SetConfigEntry):
         if change.kind in KINDS and KINDS[change.kind].needs_http:
             return True
         return change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS, *GATEWAYS) or _has_l7_rules(change)
     return isinstance(change, c.DeleteConfigEntry) and change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS)
-
-
-def _is_l7(row: Intention) -> bool:
-    """Whether an intention needs HTTP. A JWT requirement without providers only removes a stored requirement."""
-    return bool(row.permissions or (row.jwt is not None and row.jwt.providers))
 
 
 def _has_l7_rules(change: Any) -> bool:
@@ -224,10 +265,16 @@ def _field(entry: Any, name: str) -> Any:
     return next((value for key, value in fields.items() if key.lower() == name), "")
 
 
-async def _destination(ctx: Context, change: c.UpsertIntention) -> str:
-    """Return the service that an intention is for."""
+def _destination(row: Intention) -> str:
+    return row.destination_service or row.destination_name
+
+
+async def _resolved(ctx: Context, change: Any) -> Any:
+    """Return a command in which an L7 intention to an instance's ID names that instance's service."""
+    if not isinstance(change, c.UpsertIntention) or not change.resolve:
+        return change
     row = change.intention
-    if row.destination_service or not change.resolve:
-        return row.destination_service or row.destination_name
+    if row.destination_service or not needs_http(row):
+        return change
     resolution = (await ctx.unfiltered.query("intentions.resolve", {"reference": row.destination_name})).value
-    return str(resolution.get("Service", row.destination_name))
+    return replace(change, intention=replace(row, destination_service=resolution.get("Service", "")))
