@@ -481,3 +481,23 @@ async def test_intentions_that_were_written_as_entries_have_no_id(tmp_path: Path
             assert (len(report.changes), list(report.skipped)) == (changes, [])
         _, text, _ = await ask(new, "GET", "/v1/connect/intentions", ROOT)
         assert {row["SourceName"]: row["Action"] for row in json.loads(text)} == {"api": "allow", "web": "deny"}
+
+
+async def test_an_import_follows_an_intentions_entry(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path = "/v1/config/service-intentions"
+    jwt = {"Providers": [{"Name": "login"}]}
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+
+        async def imported() -> list[tuple[Any, bool]]:
+            code, text = await _import(capsys, old.url, new, "-from-token", ROOT, "-prune")
+            assert code == 0, text
+            return [(row["Meta"], "JWT" in row) for row in json.loads((await ask(new, "GET", path, ROOT))[1])]
+
+        await ask(old, "PUT", "/v1/config", ROOT, json={"Kind": "service-defaults", "Name": "db", "Protocol": "http"})
+        for names, meta in ((["web"], {"owner": "ci"}), (["web", "jobs"], {"owner": "ops"}), (["cron"], {})):
+            sources = [{"Name": name, "Action": "allow"} for name in names]
+            entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources, "Meta": meta, "JWT": jwt}
+            assert (await ask(old, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+            assert await imported() == [(meta, True)]
+        await ask(old, "DELETE", f"{path}/db", ROOT)
+        assert await imported() == []
