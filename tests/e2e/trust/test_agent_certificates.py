@@ -29,7 +29,7 @@ from node.security.tls.join_tokens import create_token, parse_token
 from node.security.tls.node_ca import NeedsJoinKey, NodeCa
 from node.security.tls.shared_ca import derive_shared_ca
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from tests.support.nodes.released import V0_4, released
+from tests.support.nodes.released import V0_13, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
@@ -105,6 +105,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 @needs_consul
 async def test_encrypt_and_a_client_certificate_admit_no_server(hosts: Hosts) -> None:
     secret, server = SharedSecret(KEYS[0]), {"server": True, "bootstrap_expect": 3, "encrypt": KEYS[0]}
+    server["auto_encrypt"] = {"allow_tls": True}
     hosts.start("0-wrong-template", server | hosts.tls("client"))  # its name would make it an initial server
     for name in "abc":
         hosts.start(name, server | hosts.tls("server"))
@@ -200,17 +201,17 @@ def test_auto_encrypt_gives_a_client_agent_its_certificate_for_https(hosts: Host
 @needs_consul
 @pytest.mark.parametrize("older", ["a", "client"])
 def test_hosts_with_certificates_join_beside_the_previous_release(hosts: Hosts, older: str) -> None:
-    """A cluster that 0.4.0 has bootstrapped is unchanged, and its client agents join a certified one."""
+    """Either release accepts the other's proof of a certificate."""
     roles = {"a": {"server": True, "bootstrap": True}, "b": {"server": True}, "client": {}}
     for name, config in roles.items():
         tls = hosts.tls("server" if config else "client")
         hosts.start(
             name,
             config | {"encrypt": KEYS[0]} | tls,
-            **({"PYTHONPATH": str(released(V0_4))} if name == older else {}),
+            **({"PYTHONPATH": str(released(V0_13))} if name == older else {}),
         )
     hosts.wait_for_members(*roles)
-    assert (hosts.directory / "b" / "tls" / "join.key").exists() == (older == "client")
+    assert (hosts.directory / "b" / "tls" / "join.key").exists()
 
 
 def test_a_trusted_network_needs_no_secret(hosts: Hosts) -> None:

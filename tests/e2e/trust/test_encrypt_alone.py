@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -14,6 +15,7 @@ from cli.api.client import Api
 from cli.errors import UserFacingError
 from node.security.tls import certificates
 from tests.support.nodes.agent_process import AgentProcess
+from tests.support.nodes.released import V0_13, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, has_members, holds
@@ -41,7 +43,7 @@ class Site:
         cert_file, key_file = certificates.write_pair(self._ca, subject, key, certificate)
         return self.ca | {"cert_file": str(cert_file), "key_file": str(key_file), "verify_incoming": True}
 
-    def start(self, name: str, config: dict[str, Any]) -> None:
+    def start(self, name: str, config: dict[str, Any], *, is_old: bool = False) -> None:
         """Start an agent, or restart it."""
         self._running.pop(name, ExitStack()).close()
         if name not in self.ports:
@@ -53,7 +55,10 @@ class Site:
         file = self.directory / f"{name}.json"
         file.write_text(json.dumps(base | config))
         self._running[name] = ExitStack()
-        self._running[name].enter_context(AgentProcess(self.directory / f"{name}.log", f"-config-file={file}"))
+        variables = os.environ | ({"PYTHONPATH": str(released(V0_13))} if is_old else {})
+        self._running[name].enter_context(
+            AgentProcess(self.directory / f"{name}.log", f"-config-file={file}", env=variables)
+        )
 
     def api(self, name: str, token: str = "") -> Api:
         return Api(f"127.0.0.1:{self.ports[name]['http']}", token=token, wait_s=PATIENCE_S)
@@ -133,3 +138,19 @@ def test_a_datacenter_needs_its_own_server_certificate_or_a_join_token(site: Sit
     token = site.api("a").put("/v1/operator/join-token", {"Role": "datacenter"}).json()["Token"]
     site.join_wan("bare", "a", token)
     holds(lambda: set(site.api("a").get("/v1/catalog/datacenters").json()) == {"dc1", "certified", "bare"})
+
+
+def test_datacenters_of_the_previous_release_stay_linked_through_an_upgrade_and_a_rollback(site: Site) -> None:
+    first = SERVER | site.tls("server.dc1.consul") | VERIFY_NAME
+    site.start("a", first, is_old=True)
+    join = {"datacenter": "dc2", "retry_join_wan": [f"127.0.0.1:{site.ports['a']['server']}"]}
+    second = SERVER | join | site.tls("server.dc2.consul") | VERIFY_NAME
+    site.start("b", second, is_old=True)
+
+    def are_linked() -> bool:
+        return all(site.api(name).put(f"/v1/kv/key?dc={dc}", b"").json() for name, dc in (("a", "dc2"), ("b", "dc1")))
+
+    holds(are_linked)
+    for name, config, is_old in (("a", first, False), ("b", second, True), ("b", second, False), ("a", first, True)):
+        site.start(name, config, is_old=is_old)
+        holds(are_linked)
