@@ -29,6 +29,7 @@ from node.agent.streams.health import token_check_id
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend.interface import Backend
+from node.backend.protocol.call_rpcs import RememberCalls
 from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import (
@@ -57,6 +58,8 @@ from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.agent")
 
+LAST_REPORT_S = 0.5
+"""How long a stopping agent waits for a server to take its last calls."""
 RETRY_S = 2.0
 UNSUPPORTED_RETRY_S = 60.0
 """Delay after a server rejects a report. Servers of older releases do not accept them."""
@@ -172,8 +175,14 @@ class MeshReports:
             log.debug("agent: cannot report probe results: %s", error)
 
     async def stop(self) -> None:
-        """Cancel the probes in flight."""
+        """Cancel the probes in flight, and hand the servers the calls since the last report."""
         await self._tasks.close()
+        if pairs := self._traffic.pairs(time.time()):
+            with contextlib.suppress(NodeError, TimeoutError):
+                async with asyncio.timeout(LAST_REPORT_S):
+                    await call_operator(
+                        self._backend, RememberCalls(to_msgpack(AgentTraffic(pairs, (), self._since)))
+                    )
 
     def queue_calls(self, calls: Sequence[TappedCall]) -> None:
         """Queue the calls that taps have captured, for `forward_calls`."""

@@ -20,6 +20,7 @@ from proxy.http.outcomes import ERROR, outcome_of_status
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.proxy.observations import ABANDONED
+from raftstate.model.proxy.request_table import merge_requests
 from raftstate.model.proxy.traffic import (
     CALLERS_MAX,
     CONNECT_FAILED,
@@ -31,7 +32,6 @@ from raftstate.model.proxy.traffic import (
     CallerCounts,
     Refusal,
     RefusalCause,
-    merge_requests,
 )
 from raftstate.model.values.grpc import is_server_error, status_name
 from raftstate.model.values.latency import NO_LATENCY

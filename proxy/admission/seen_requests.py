@@ -5,41 +5,41 @@ Recording has a per-request cost, so it is done only if the service's configurat
 
 from __future__ import annotations
 
-from typing import Final
-
 from proxy.authz import Request
-from raftstate.model.proxy.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, ObservedRequest
-
-PATH_MAX: Final = 512
+from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
+from raftstate.model.proxy.request_table import RequestTable
+from raftstate.model.proxy.traffic import CALLERS_MAX, UNRECORDED, ObservedRequest
 
 
 class RequestRecorder:
     """Records when each combination of calling service, method and path was last seen."""
 
     def __init__(self) -> None:
-        self._last_seen: dict[str, dict[tuple[str, str], float]] = {}
+        self._tables: dict[str, RequestTable] = {}
 
     def record(self, source: str, request: Request, now: float) -> None:
         """Record a request from the service ``source``. ``now`` is Unix time."""
-        key = UNRECORDED
-        if not request.ambiguity:  # no permission covers an ambiguous path
+        overrides = overriding_methods(request.method, request.headers)  # permissions must allow these too
+        if request.ambiguity or len(overrides) > OVERRIDES_MAX:  # no permission covers such a request
+            self.record_gap(source, now)
+        elif (table := self._table_of(source)) is not None:
             path = request.forward_target.partition("?")[0]
-            if len(path) <= PATH_MAX:
-                key = request.method, path
-        self._store(source, key, now)
+            table.record(request.method, path, now)
+            for method in overrides:
+                table.record(method, path, now)
 
     def record_gap(self, source: str, now: float) -> None:
-        """Record that ``source`` sent requests while recording was off. They are stored under ``UNRECORDED``."""
-        self._store(source, UNRECORDED, now)
+        """Record that ``source`` sent requests whose details are unknown. They are stored under ``UNRECORDED``."""
+        if (table := self._table_of(source)) is not None:
+            table.record(*UNRECORDED, now)
 
-    def _store(self, source: str, key: tuple[str, str], now: float) -> None:
-        seen = self._last_seen.get(source)
-        if seen is None:
-            if len(self._last_seen) >= CALLERS_MAX:
-                return
-            seen = self._last_seen[source] = {}
-        seen[key if key in seen or len(seen) < REQUESTS_MAX else UNRECORDED] = now
+    def _table_of(self, source: str) -> RequestTable | None:
+        table = self._tables.get(source)
+        if table is None and len(self._tables) < CALLERS_MAX:
+            table = RequestTable()
+            self._tables[source] = table
+        return table
 
     def requests_from(self, source: str) -> tuple[ObservedRequest, ...]:
         """Return the requests of one service."""
-        return tuple(ObservedRequest(*key, last) for key, last in self._last_seen.get(source, {}).items())
+        return self._tables[source].requests() if source in self._tables else ()

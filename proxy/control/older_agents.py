@@ -23,6 +23,7 @@ from raftstate.model.proxy.traffic import (
     SERVER_ERROR,
     CallerCounts,
     EjectedInstance,
+    ObservedRequest,
     RefusalCause,
 )
 from raftstate.model.values.latency import NO_LATENCY
@@ -41,6 +42,8 @@ _WORDS_FOR_0_3 = {
 
 def compatible_counts(counts: CallerCounts, watch: Watch) -> CallerCounts:
     """Return the counts without the fields that the agent would reject because it runs an older release."""
+    if not watch.path_patterns and counts.requests:
+        counts = replace(counts, requests=tuple(map(_without_pattern, counts.requests)))
     if not watch.peer_causes and counts.refusal_cause.peer_cause:
         counts = replace(counts, refusal_cause=replace(counts.refusal_cause, peer_cause=UNSET))
     if not watch.tcp_bytes:
@@ -57,6 +60,10 @@ def compatible_counts(counts: CallerCounts, watch: Watch) -> CallerCounts:
     if not watch.details:
         counts = replace(counts, last_error=_DEFAULTS.last_error, failed_by=_DEFAULTS.failed_by)
     return counts
+
+
+def _without_pattern(request: ObservedRequest) -> ObservedRequest:
+    return ObservedRequest(request.method if request.path else "", request.path, request.last)
 
 
 def compatible_routes(routes: Sequence[RouteCounts], watch: Watch) -> Sequence[RouteCounts]:

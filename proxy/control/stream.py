@@ -237,6 +237,8 @@ class UpdateStream:
         """Act on the sections that are not configuration, and return the others."""
         if update.leaving or update.registered is not None:
             self.is_leaving = bool(update.leaving)
+        if update.leaving:
+            self._traffic.make_due()
         if update.lineage is not None:
             self._lineage = update.lineage
         if update.watch is not None:
@@ -279,6 +281,12 @@ class UpdateStream:
         """Report that the sidecar is draining, so that callers use other instances."""
         self._draining = True
         self._send_fresh_ack()
+
+    async def report_now(self) -> None:
+        """Report the calls since the last report, which would be lost with this process."""
+        if self._traffic.make_due() and not self.replaced:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._send_ack(), FINISH_TIMEOUT_S)
 
     async def announce_finish(self) -> None:
         """Report that the wrapped command has succeeded, so that the sidecar's exit is not taken for a failure."""

@@ -42,10 +42,12 @@ CALLS_MAX = 1000
 ROUTE_BYTES_MAX = 192 * 1024
 """The maximum size of the route counts in one report, which must fit in a request to the agent."""
 BREAKDOWN_BYTES_MAX = 128 * 1024
+PATH_BYTES_MAX = 384 * 1024
 WATCHED_INTERVAL_S_MAX = 10.0
 """A report interval up to this long means that someone is watching the traffic."""
 
 T = TypeVar("T")
+_NEVER_REPORTED = CallerCounts("")
 
 
 class TrafficReports:
@@ -134,7 +136,7 @@ class TrafficReports:
             return None
         report = self._sidecar.report()
         all_counts = [compatible_counts(counts, self._watch) for counts in report.traffic]
-        changed = [counts for counts in all_counts if self._reported.get(_key(counts)) != counts]
+        changed = self._changed_counts(all_counts)
         return SidecarTraffic(
             self._since,
             tuple(counts for counts in changed if not counts.destination),
@@ -149,6 +151,19 @@ class TrafficReports:
             watched=self._watch.breakdowns,
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
         )
+
+    def _changed_counts(self, all_counts: Sequence[CallerCounts]) -> list[CallerCounts]:
+        """Return the counts that the agent lacks. If their paths do not all fit, the oldest news goes first."""
+        changed = [counts for counts in all_counts if self._reported.get(_key(counts)) != counts]
+        with_paths = [counts for counts in changed if len(counts.requests) > 1]
+        with_paths.sort(key=lambda counts: self._reported.get(_key(counts), _NEVER_REPORTED).last_call)
+        fitting = _first_bytes(with_paths, PATH_BYTES_MAX) or with_paths[:1]
+        return [*(counts for counts in changed if len(counts.requests) <= 1), *fitting]
+
+    def make_due(self) -> bool:
+        """Send the next report with the next acknowledgement. Return whether the agent wants reports."""
+        self._due_at = 0.0
+        return self._watch is not None
 
     def _take_breakdown(self, watched: Sequence[str]) -> tuple[BreakdownRow, ...]:
         """Return the calls since the previous report. They are never sent again, so none is counted twice."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,6 +14,7 @@ from msgspec import to_builtins
 from playwright.async_api import Browser, async_playwright
 
 from node.backend.interface import Contact
+from node.backend.protocol.call_rpcs import CallEvidence, RememberedPair
 from node.backend.protocol.reports import RouteTraffic
 from node.errors import NoLeader
 from tests.support.api.http_api import Node, SigningBackend, TestCa, serving
@@ -53,12 +55,18 @@ class SiteBackend(SigningBackend):
             return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
         if rpc_name == "history.list":
             return {"keeps_values": True, "version": 1}
-        if rpc_name == "mesh.seen":
-            pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
-            return {"Pairs": pairs, "Since": {}, "Silent": []}
+        if rpc_name == "mesh.evidence":
+            pairs = [self._remembered(pair) for pair in self.traffic["Pairs"]]
+            return to_builtins(CallEvidence(pairs, [], {}, {}))
         if rpc_name == "autopilot.health":
             return self.health
         return await super().operator(rpc_name, params)
+
+    @staticmethod
+    def _remembered(pair: Mapping[str, Any]) -> RememberedPair:
+        now = time.time()
+        names = pair["Source"], pair["Destination"], pair["Protocol"]
+        return RememberedPair(*names, pair["Calls"], now * bool(pair["Calls"]), now * bool(pair["Refusals"]))
 
     def _call_rate(self, service: str) -> float:
         calls = [pair["CallsPerSecond"] for pair in self.traffic["Pairs"] if pair["Destination"] == service]

@@ -14,7 +14,7 @@ from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_chang
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.entry_warnings import print_warnings
 from cli.api.undo_hint import undoable
-from cli.commands.intentions import observed as intentions_seen
+from cli.commands.intentions import learn, simulate
 from cli.commands.intentions.conditions import condition_lines
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
@@ -496,4 +496,5 @@ def match(args: Args) -> None:
         _print_conditions(row)
 
 
-commands |= intentions_seen.commands
+commands |= learn.commands
+commands |= simulate.commands

@@ -31,6 +31,8 @@ RULES: tuple[Rule, ...] = (
 
 NOTES: tuple[str, ...] = (
     "A service-intentions entry cannot be changed or deleted while an allow for one instance contradicts it.",
+    "intentions simulate -detailed-exitcode also fails for what it cannot judge, such as unrecorded paths.",
+    "intentions learn and simulate use the calls of seven days by default.",
     "With -detailed-exitcode, every error exits with 1.",
     "An instance that fails a check, or has not passed its TTL check yet, gets no calls even if it is the only one.",
     "An app that returns beside a running sidecar may wait a fifth of its downtime for calls, at most one interval.",

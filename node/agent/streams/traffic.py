@@ -78,6 +78,7 @@ class TrafficReports:
             figures=True,
             tcp_bytes=True,
             peer_causes=True,
+            path_patterns=True,
         )
 
     def follow_drain(self, sidecar: ConnectedSidecar) -> None:

@@ -230,6 +230,8 @@ def egress_effects(
             effect = ALLOWED
             reason = f"it becomes a call to {service}, through the gateway {gateways[0]}"
         worked = was_routed or not old.mesh_only
+        if effect == DEPENDS and not worked:  # it can only gain access
+            effect = ALLOWED
         if effect == DEPENDS or (effect == BLOCKED) == worked:
             calls = row["Connections"]
             last = row["LastConnection"]

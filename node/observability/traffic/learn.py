@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any
 
+from msgspec.structs import replace
+
 from node.observability.traffic.merge import time_text
+from node.observability.traffic.recent_calls import is_recent, recent_requests
+from node.observability.traffic.request_rules import Rule, reduced, rule_of
+from proxy.authz import Decision, check_permission
 from raftstate.entries.http_validation import METHODS
+from raftstate.model.proxy.path_patterns import allowing_regex, is_pattern
 from raftstate.model.rows.intention import (
     ALLOW,
     DENY,
@@ -22,24 +28,27 @@ from raftstate.model.values.identity import Identity
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
 
-REPORTED_S = 60.0
-"""Maximum delay between a request and the time its call is counted."""
+JOINED_CHARS_MAX = 500
+"""The length of a regex that joins several paths, if an intention would otherwise have too many permissions."""
 
 
-def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], since: float) -> list[Intention]:
+def learned_intentions(
+    seen: Mapping[str, Any], current: Iterable[Intention], since: float, doubtful: Set[str] = frozenset()
+) -> list[Intention]:
     """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
     ``seen`` is the body of ``/v1/mesh/seen``, and ``current`` the existing intentions. An intention is kept if
     it denies or has ports, if its permissions covered all calls, or if calls to its destination are not counted. A
     learned intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
+    No call to a ``doubtful`` destination loses its access; ``*`` stands for all.
     """
     stored = {intention_key(item): as_written(item) for item in current}
     shared_jwts = _shared_jwts(stored.values())
-    uncounted = set(seen.get("Uncounted", ()))
+    unchanged = {*seen.get("Uncounted", ()), *doubtful}
     intentions = {
         key: item
         for key, item in stored.items()
-        if _denies(item) or item.ports or _covers(item.destination_name, uncounted)
+        if _denies(item) or item.ports or _covers(item.destination_service or item.destination_name, unchanged)
     }
     for pair in _merge_datacenters(seen["Pairs"]):
         caller = Identity.named(pair["Source"])
@@ -56,7 +65,12 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
         current_intention = _matching_intention(stored, scope, source, destination)
         if current_intention is not None and current_intention.ports:
             continue  # calls are not recorded by port, and a new intention would open all of them
-        permissions = _merged(current_intention.permissions if current_intention else (), pair, since)
+        is_doubtful = _covers(destination, doubtful)
+        if is_doubtful and current_intention is not None and not _denies(current_intention):
+            continue  # a new intention would take precedence over the one that is kept
+        permissions = (
+            () if is_doubtful else _merged(current_intention.permissions if current_intention else (), pair, since)
+        )
         inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
         intentions[key] = Intention(
             source,
@@ -114,34 +128,92 @@ def _merged(current: tuple[Permission, ...], pair: Mapping[str, Any], since: flo
 
 def _covers(destination: str, services: Set[str]) -> bool:
     """Whether an intention for ``destination`` applies to any of these services."""
-    return destination in services or (destination == WILDCARD and bool(services))
+    return destination in services or WILDCARD in services or (destination == WILDCARD and bool(services))
 
 
 def _denies(intention: Intention) -> bool:
     return intention.action == DENY and not intention.permissions
 
 
-def is_recent(pair: Mapping[str, Any], since: float) -> bool:
-    """Whether a pair has made a call since ``since`` or has an open connection."""
-    return bool(pair["Active"]) or (bool(pair["Calls"]) and pair["LastCall"] >= time_text(since))
-
-
 def _permissions(pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return permissions that match exactly the observed requests, or none if some requests are unknown."""
-    after = time_text(since - REPORTED_S)
-    methods: dict[str, set[str]] = {}
-    for request in pair["Requests"]:
-        method = request["Method"]
-        path = request["Path"]
-        # A request that started long ago may still be in flight.
-        if request["LastSeen"] < after and not (pair["Active"] and path):
-            continue
-        if method not in METHODS or not path.startswith("/"):
+    """Return permissions that match the observed requests, or none if some requests are unknown."""
+    methods: dict[HTTPMatch, set[str]] = {}
+    for request in sorted(recent_requests(pair, since), key=_path_of):
+        if not _can_be_allowed(request):
             return ()
-        methods.setdefault(path, set()).add(method)
-    if len(methods) > PERMISSIONS_MAX:
-        return ()
-    return tuple(
-        Permission(ALLOW, HTTPMatch(path_exact=path, methods=tuple(sorted(used))))
-        for path, used in sorted(methods.items())
-    )
+        methods.setdefault(_match_of(_path_of(request)), set()).add(request["Method"])
+    matches = [replace(match, methods=tuple(sorted(used))) for match, used in methods.items()]
+    if len(matches) > PERMISSIONS_MAX:
+        matches = list(_joined(matches))
+    return tuple(Permission(ALLOW, match) for match in matches) if len(matches) <= PERMISSIONS_MAX else ()
+
+
+def _path_of(request: Mapping[str, Any]) -> str:
+    return str(request.get("Pattern") or request["Path"])
+
+
+def _can_be_allowed(request: Mapping[str, Any]) -> bool:
+    """Whether a permission can name a request."""
+    path = _path_of(request)
+    if request["Method"] not in METHODS or not path.startswith("/"):
+        return False
+    return not check_permission(Permission(ALLOW, HTTPMatch(path_exact=path)))
+
+
+def _match_of(path: str) -> HTTPMatch:
+    return HTTPMatch(path_regex=allowing_regex(path)) if is_pattern(path) else HTTPMatch(path_exact=path)
+
+
+def _joined(matches: Iterable[HTTPMatch]) -> Iterator[HTTPMatch]:
+    """Join the paths that have the same methods and the same first segment into a few regexes."""
+    groups: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    for match in matches:
+        regex = match.path_regex or allowing_regex(match.path_exact)
+        if ";" in regex or "%" in regex:  # these change how the whole regex is matched
+            yield match
+        else:
+            groups.setdefault((regex.split("/")[1], match.methods), []).append(regex)
+    for (_, methods), regexes in sorted(groups.items()):
+        lines = [regexes[0]]
+        for regex in regexes[1:]:
+            if len(lines[-1]) + len(regex) < JOINED_CHARS_MAX:
+                lines[-1] += f"|{regex}"
+            else:
+                lines.append(regex)
+        yield from (HTTPMatch(path_regex=line, methods=methods) for line in lines)
+
+
+def last_unknown_request(pair: Mapping[str, Any], since: float) -> str:
+    """Return when a pair whose paths are recorded last made a request that no permission can name; empty if never."""
+    requests = recent_requests(pair, since)
+    if not any(map(_can_be_allowed, requests)):
+        return ""
+    return max((str(request["LastSeen"]) for request in requests if not _can_be_allowed(request)), default="")
+
+
+def unused_permissions(
+    seen: Mapping[str, Any], rows: Iterable[Intention], since: float
+) -> Iterator[tuple[Intention, list[int]]]:
+    """Yield each intention with allowing permissions that no request can have matched, and their positions."""
+    by_destination: dict[str, list[Mapping[str, Any]]] = {WILDCARD: []}
+    for pair in (pair for pair in seen["Pairs"] if is_recent(pair, since)):
+        by_destination.setdefault(pair["Destination"], []).append(pair)
+        by_destination[WILDCARD].append(pair)
+    for row in (row for row in map(as_written, rows) if row.permissions):
+        rule = rule_of(Decision(True, row, "", row.permissions))
+        unused = {clause.position for clause in rule if clause.allows}
+        for pair in by_destination.get(row.destination_service or row.destination_name, ()):
+            caller = Identity.named(pair["Source"])
+            if caller.peer == row.source_peer and (row.source_service or row.source_name) in (
+                caller.service,
+                WILDCARD,
+            ):
+                unused -= _possibly_used(rule, recent_requests(pair, since))
+        if unused:
+            yield row, sorted(unused)
+
+
+def _possibly_used(rule: Rule, requests: Sequence[Mapping[str, Any]]) -> set[int]:
+    if not requests or not all(map(_can_be_allowed, requests)):
+        return {clause.position for clause in rule}
+    return {clause.position for row in requests for clause in reduced(rule, row["Method"], _path_of(row))}

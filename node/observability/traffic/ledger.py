@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container, Sequence
+from typing import Protocol
 
 import msgspec
 
 from node.backend.protocol.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
+from raftstate.model.proxy.request_table import merge_requests, summarize_requests
 from raftstate.model.proxy.traffic import (
     CALLERS_MAX,
     NO_CAUSE,
@@ -24,7 +26,6 @@ from raftstate.model.proxy.traffic import (
     Refusal,
     RefusalCause,
     SidecarTraffic,
-    merge_requests,
 )  # fmt: skip
 from raftstate.model.values.latency import LATENCY_BOUNDS_S, NO_LATENCY, Histogram, summed_latency
 from raftstate.model.wire import from_fields_of
@@ -151,6 +152,8 @@ class _Pair(msgspec.Struct):
     failure_reason: str = ""
     refusal_cause: RefusalCause = NO_CAUSE
     backlog: tuple[int, int, int] = (0, 0, 0)
+    summarized_rows: int = 0
+    """How many requests were left when they were last folded to fit a report."""
 
     @property
     def last(self) -> float:
@@ -216,6 +219,10 @@ class Ledger:
                 self._evict_idle_pairs()
             pair = _Pair()
             self._pairs[key] = pair
+        if counts.requests != before.requests or (
+            pair.requests and counts.calls > before.calls and not counts.requests
+        ):
+            pair.requests = combined_requests((pair, counts))
         pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
         calls = max(0, counts.calls - before.calls)
         errors = max(0, counts.errors - before.errors)
@@ -240,8 +247,6 @@ class Ledger:
         if counts.last_audited > pair.last_audited:
             pair.last_audited = counts.last_audited
             pair.audited_by = counts.audited_by
-        if counts.requests and counts.requests != before.requests:
-            pair.requests = merge_requests((pair.requests, counts.requests))
 
     def _evict_idle_pairs(self) -> None:
         """Drop the 10% of pairs that have been idle longest."""
@@ -261,13 +266,15 @@ class Ledger:
 
     def rows(self, at: float, unresponsive: Container[str] = ()) -> tuple[PairTraffic, ...]:
         """Return all pairs. The ``unresponsive`` sidecars add to the totals, but not to the rates."""
-        for key in [key for key, pair in self._pairs.items() if pair.last < at - KEEP_S]:
-            del self._pairs[key]
         live: dict[tuple[str, str], list[_Part]] = {}
         for sidecar_id, sidecar in self._sidecars.items():
             if sidecar.live and sidecar_id not in unresponsive:
                 for key, part in sidecar.parts.items():
                     live.setdefault(key, []).append(part)
+        for key in [key for key, pair in self._pairs.items() if pair.last < at - KEEP_S]:
+            if not any(part.counts.active for part in live.get(key, ())):
+                del self._pairs[key]
+        self._fit_requests()
         rows = []
         request_budget = REQUESTS_MAX
         for key, pair in self._pairs.items():
@@ -277,6 +284,34 @@ class Ledger:
             request_budget -= len(requests)
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.recent.total(self._now)))
         return tuple(rows)
+
+    def _fit_requests(self) -> None:
+        """If a report cannot hold all requests, fold those of the pairs that have the most."""
+        excess = sum(len(pair.requests) for pair in self._pairs.values()) - REQUESTS_MAX
+        for pair in sorted(self._pairs.values(), key=lambda item: -len(item.requests)) if excess > 0 else ():
+            if excess > 0 and len(pair.requests) != pair.summarized_rows:
+                summary = summarize_requests([pair.requests])
+                excess -= len(pair.requests) - len(summary)
+                pair.requests = summary
+                pair.summarized_rows = len(summary)
+
+
+class _Calls(Protocol):
+    @property
+    def protocol(self) -> str: ...
+    @property
+    def last_call(self) -> float: ...
+    @property
+    def requests(self) -> tuple[ObservedRequest, ...]: ...
+
+
+def combined_requests(parts: Sequence[_Calls]) -> tuple[ObservedRequest, ...]:
+    """Merge the requests of one pair. The paths of one part must not pass for those of another that relayed TCP."""
+    known = {part.requests: None for part in parts if part.requests}
+    relayed = [part.last_call for part in parts if part.protocol == "tcp" and part.last_call and not part.requests]
+    if known and relayed:
+        known[ObservedRequest(*UNRECORDED, max(relayed)),] = None
+    return merge_requests(known) if len(known) > 1 else next(iter(known), ())
 
 
 def _row(

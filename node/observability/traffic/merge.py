@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 
 from node.backend.protocol.access_settings import differences
+from node.backend.protocol.call_rpcs import ENVOY_CALLER, RememberedPair
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from node.observability.traffic import older
 from node.observability.traffic.caller_side import pairs_by_key, reports_calls
+from node.observability.traffic.ledger import combined_requests
 from node.observability.traffic.pairs import Time, current_rate
 from node.observability.traffic.snapshot import Ejection, ExternalService, ProxyState
 from raftstate.model.proxy.external import ExternalState
+from raftstate.model.proxy.request_table import summarize_requests
 from raftstate.model.proxy.route_traffic import histogram_sum
-from raftstate.model.proxy.traffic import merge_requests
+from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merged_egress
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.clusters import split_qualified_name
@@ -123,23 +126,33 @@ def _external_service(state: ExternalState) -> ExternalService:
     return from_fields_of(ExternalService, state, certificate_expires=Time(state.expires))
 
 
-def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
-    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go.
+def seen_of(
+    reports: Sequence[tuple[str, AgentTraffic]],
+    silent: Iterable[str],
+    remembered: Iterable[RememberedPair] = (),
+    known_since: Callable[[str], float] | None = None,
+) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/seen``: the calls in the agents' reports, and those that the servers remember.
 
-    Calls to other clusters are omitted, because the intentions of those clusters apply to them.
+    Calls to other clusters are omitted, because the intentions of those clusters apply to them. ``known_since``
+    returns when the remembered calls to a node begin.
     """
     local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     since = {}
     uncounted: set[str] = set()
     for node, report in reports:
-        since[node] = time_text(report.since)
+        since[node] = time_text(known_since(node) if known_since else report.since)
         uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
-            if pair.destination in local or not split_qualified_name(pair.destination)[1]:
-                pairs.setdefault((pair.source, pair.destination), []).append(pair)
+            pairs.setdefault((pair.source, pair.destination), []).append(pair)
+    for old in remembered:
+        if old.source != ENVOY_CALLER:
+            rows = pairs.setdefault((old.source, old.destination), [])
+            rows.append(from_fields_of(PairTraffic, old, calls=max(0, old.calls - sum(row.calls for row in rows))))
+    is_local = (key for key in sorted(pairs) if key[1] in local or not split_qualified_name(key[1])[1])
     return {
-        "Pairs": [_seen(rows) for _, rows in sorted(pairs.items())],
+        "Pairs": [_seen(pairs[key]) for key in is_local],
         "Since": since,
         "Silent": sorted(silent),
         "Uncounted": sorted(uncounted),
@@ -148,15 +161,44 @@ def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) 
 
 
 def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
-    merged_pair = _pair(rows)
-    names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
-    requests = sorted(merge_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
-    return {name: merged_pair[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
-        "Requests": [
-            {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}
-            for request in requests
-        ]
+    last_called_row = max(rows, key=lambda row: row.last_call)
+    return {
+        "Source": last_called_row.source,
+        "Destination": last_called_row.destination,
+        "Protocol": last_called_row.protocol,
+        "Calls": sum(row.calls for row in rows),
+        "Refusals": sum(row.refusals for row in rows),
+        "Audited": sum(row.audited for row in rows),
+        "Active": sum(row.active for row in rows),
+        "LastCall": time_text(last_called_row.last_call),
+        "LastRefusal": time_text(max(row.last_refusal for row in rows)),
+        "LastAudited": time_text(max(row.last_audited for row in rows)),
+        "Requests": seen_requests(summarize_requests([combined_requests(rows)])),
     }
+
+
+def seen_pair(pair: RememberedPair, *, is_open: bool) -> dict[str, Any]:
+    """Return remembered calls in the form of ``/v1/mesh/seen``, with just the paths that were recorded."""
+    return {
+        "Source": pair.source,
+        "Destination": pair.destination,
+        "Calls": pair.calls,
+        "Refusals": int(pair.last_refusal > 0),
+        "Active": int(is_open),
+        "LastCall": time_text(pair.last_call),
+        "LastRefusal": time_text(pair.last_refusal),
+        "LastAudited": time_text(pair.last_audited),
+        "Requests": seen_requests(pair.requests),
+    }
+
+
+def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, str]]:
+    """Return requests in the form of ``/v1/mesh/seen``."""
+    rows = []
+    for item in sorted(requests, key=lambda item: (item.pattern or item.path, item.method)):
+        row = {"Method": item.method, "Path": item.path, "LastSeen": time_text(item.last)}
+        rows.append(row | {"Pattern": item.pattern} if item.pattern else row)
+    return rows
 
 
 def _last_failure(row: PairTraffic) -> tuple[float, str]:

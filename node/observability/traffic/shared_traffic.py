@@ -26,20 +26,21 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
 
 
 def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
-    last_seen: dict[tuple[str, str], str] = {}
+    last_seen: dict[tuple[str, str, str], str] = {}
     for row in rows:
         # Calls whose requests were not recorded must not be covered by another datacenter's paths.
         unrecorded = (
             [{"Method": "", "Path": "", "LastSeen": row["LastCall"]}] if len(rows) > 1 and row["Calls"] else []
         )
         for request in row["Requests"] or unrecorded:
-            key = request["Path"], request["Method"]
+            key = request["Path"], request.get("Pattern", ""), request["Method"]
             last_seen[key] = max(last_seen.get(key, ""), request["LastSeen"])
     return {
         **rows[0],
         **{name: sum(row[name] for row in rows) for name in ("Calls", "Refusals", "Audited", "Active")},
         **{name: max(row[name] for row in rows) for name in ("LastCall", "LastRefusal", "LastAudited")},
         "Requests": [
-            {"Method": method, "Path": path, "LastSeen": at} for (path, method), at in sorted(last_seen.items())
+            {"Method": method, "Path": path, "LastSeen": at} | ({"Pattern": pattern} if pattern else {})
+            for (path, pattern, method), at in sorted(last_seen.items())
         ],
     }

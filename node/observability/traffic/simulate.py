@@ -1,19 +1,36 @@
 """Predicts which observed calls a change of intentions would block or allow. Pure.
 
-It uses the same policy code as the sidecars. Traffic is recorded by service, and by method and path where sidecars
-record them. A decision that needs more information than that is reported as ``depends``.
+A prediction is exact, or it is ``depends``, with the reason and a remedy. Only a change that narrows access can have
+that effect.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, NamedTuple
 
-from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy
-from raftstate.model.rows.intention import ANY_PORT, WILDCARD, Intention, as_written
+from node.backend.protocol.call_rpcs import MeshInstance
+from node.observability.traffic.decisions import Decisions, Rules, Side
+from node.observability.traffic.merge import time_text
+from node.observability.traffic.recent_calls import is_recent, recent_requests
+from node.observability.traffic.request_rules import (
+    ALLOW_ALL,
+    EVERY_REQUEST,
+    Rule,
+    has_jwts,
+    keeps_allowing,
+    may_allow,
+    reachable_allows,
+    reduced,
+)
+from proxy.authz import Decision
+from raftstate.model.proxy.normalization import RequestNormalization
+from raftstate.model.proxy.path_patterns import allowing_regex, is_pattern
+from raftstate.model.rows.intention import AUDIT, DENY, ENFORCE, MODE_KEY, WILDCARD, Intention
 from raftstate.model.values.identity import Identity
 from raftstate.model.wire import Wire
-from raftstate.state.intention_tables import IntentionKey, intention_key
+from raftstate.state.intention_tables import intention_key
 from raftstate.state.intentions import describe
 
 BLOCKED = "cut"
@@ -51,102 +68,247 @@ def changed(existing: Iterable[Intention], upserts: Iterable[Intention], deleted
     return list((after | {intention_key(item): item for item in upserts}).values())
 
 
+class Gap(NamedTuple):
+    """Why some calls to a service may be unknown."""
+
+    service: str
+    reason: str
+    """Includes the remedy."""
+    hides: Callable[[str], bool] = lambda source: True
+    """Whether the calls of a source may be among them."""
+    hides_audited: bool = True
+    """Whether the calls that audit mode has allowed may be among them."""
+    hides_rules: bool = False
+    """Whether the service's current intentions are unknown too."""
+
+
+class Evidence(NamedTuple):
+    """What is known besides the calls."""
+
+    instances: Mapping[str, Sequence[MeshInstance]] = {}
+    """By service."""
+    since: float = 0.0
+    """Calls before this Unix time are ignored."""
+    normalization: RequestNormalization | None = None
+    hidden_paths: Container[str] = ()
+    """The services whose paths the token may not see."""
+    ignores_audit: bool = False
+    """Whether to predict as if every service enforced its intentions."""
+
+
+Pair = Mapping[str, Any]
+"""An item of ``Pairs`` in ``/v1/mesh/seen``."""
+
+
+class _Request(NamedTuple):
+    """Method and path are empty if they are unknown."""
+
+    method: str
+    path: str
+    last_seen: str
+
+
+class _Outcome(NamedTuple):
+    effect: str
+    """Empty if the calls pass both before and after."""
+    reason: str = ""
+
+
+_TRY_IT = "try the change in audit mode"
+
+
 def simulated(
-    pairs: Iterable[Mapping[str, Any]],
-    before: tuple[Sequence[Intention], bool],
-    after: tuple[Sequence[Intention], bool],
+    pairs: Iterable[Pair],
+    before: tuple[Sequence[Intention], bool] | Rules,
+    after: tuple[Sequence[Intention], bool] | Rules,
+    evidence: Evidence | None = None,
 ) -> list[Effect]:
-    """Return the effects of a change on the service pairs from ``/v1/mesh/seen``.
-
-    ``before`` and ``after``: the intentions, and whether a call that none of them matches is allowed.
-    """
-    tokens = JwtVerifier(assumes_valid=True)
-    old = compile_policy(*before, tokens, ANY_PORT)
-    new = compile_policy(*after, tokens, ANY_PORT)
-    by_port = _port_intentions(before[0]) ^ _port_intentions(after[0])
-    instances = _instance_intentions(before[0]) ^ _instance_intentions(after[0])
-    effects: list[Effect] = []
-    for pair in pairs:
-        if pair["Calls"] or pair["Refusals"] or pair["Active"]:
-            effects += (_row(pair, *effect) for effect in _effects(pair, old, new))
-            if any(_covers(instance, pair) for instance in instances):
-                effects.append(
-                    _row(
-                        pair,
-                        DEPENDS,
-                        "the change affects intentions for individual instances, but calls are recorded per service",
-                    )
-                )
-            if any(_covers(item, pair) for item in by_port):
-                effects.append(
-                    _row(pair, DEPENDS, "the change affects named ports, but calls are recorded per service")
-                )
-    return effects
+    """Return the effects of a change. ``before`` and ``after`` have the fields of `Rules`."""
+    return Prediction(Rules(*before), Rules(*after), evidence or Evidence()).effects(pairs)
 
 
-def _port_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
-    rows = (as_written(row) for row in intentions if row.ports)
-    return {(intention_key(row), row.action, repr(sorted(row.ports or ()))) for row in rows}
+class Prediction:
+    """The effects of one change in one datacenter."""
+
+    def __init__(self, before: Rules, after: Rules, evidence: Evidence) -> None:
+        self._before = before
+        self._after = after
+        self._evidence = evidence
+        self._decisions = Decisions(before, after, evidence.instances)
+        self._sides: dict[tuple[str, str], list[tuple[Side, Side]]] = {}
+
+    def affects(self, source: str, service: str) -> bool:
+        """Whether the change may make a difference to a pair."""
+        sides = self._between(source, service)
+        return any(old.rule != new.rule for old, new in sides) or self._leaves_audit(source, service)
+
+    def needs_paths(self, source: str, service: str) -> bool:
+        """Whether the effect on a pair depends on its requests."""
+        return self.affects(source, service) and _is_by_request(self._between(source, service))
+
+    def effects(self, pairs: Iterable[Pair]) -> list[Effect]:
+        """Return the effects on the observed calls."""
+        return [effect for pair in pairs for effect in self._of_pair(pair)]
+
+    def doubts(self, gaps: Iterable[Gap]) -> list[Effect]:
+        """Return one row for each service that may lose calls which are not known."""
+        doubts: dict[str, Effect] = {}
+        for gap in gaps:
+            if gap.service not in doubts and self.narrows(gap):
+                doubts[gap.service] = Effect(WILDCARD, gap.service, DEPENDS, "", "", 0, "", gap.reason)
+        return list(doubts.values())
+
+    def narrows(self, gap: Gap) -> bool:
+        """Whether the change may block any call that a gap hides."""
+        for source in filter(gap.hides, self._decisions.sources_of(gap.service)):
+            if self._audits(self._after, source, gap.service):
+                continue
+            all_passed = gap.hides_audited and self._leaves_audit(source, gap.service)
+            for old, new in self._between(source, gap.service):
+                passed = ALLOW_ALL if all_passed or (gap.hides_rules and _is_written(old, new)) else old.rule
+                if passed != new.rule and not keeps_allowing(passed, new.rule, is_reduced=False):
+                    return True
+        return False
+
+    def _between(self, source: str, service: str) -> list[tuple[Side, Side]]:
+        if (source, service) not in self._sides:
+            self._sides[source, service] = self._decisions.between(source, service)
+        return self._sides[source, service]
+
+    def _audits(self, rules: Rules, source: str, service: str) -> bool:
+        is_audit_mode = not self._evidence.ignores_audit and rules.mode_of(service) == AUDIT
+        return is_audit_mode and not Identity.named(source).peer
+
+    def _leaves_audit(self, source: str, service: str) -> bool:
+        if self._before.entries is self._after.entries:
+            return False
+        return self._audits(self._before, source, service) and not self._audits(self._after, source, service)
+
+    def _of_pair(self, pair: Pair) -> Iterator[Effect]:
+        source = pair["Source"]
+        service = pair["Destination"]
+        if not self.affects(source, service):
+            return
+        sides = self._between(source, service)
+        was_admitted = is_recent(pair, self._evidence.since)
+        was_refused = bool(pair["Refusals"]) and pair["LastRefusal"] >= time_text(self._evidence.since)
+        was_audited = pair["LastAudited"] > time_text(self._evidence.since)
+        was_denied = was_refused or was_audited or (was_admitted and not all(old.rule for old, _ in sides))
+        is_audited = self._audits(self._after, source, service)
+        for request in self._requests(pair, sides):
+            effect, reason = self._of_request(pair, sides, request)
+            if effect == BLOCKED and is_audited:
+                reason += ", once audit mode ends"
+            is_narrower = effect == BLOCKED or (effect == DEPENDS and not is_audited)
+            if (is_narrower and was_admitted) or (effect == ALLOWED and was_denied):
+                last = request.last_seen if request.path else pair["LastCall"]
+                yield Effect(source, service, effect, request.method, request.path, pair["Calls"], last, reason)
+
+    def _requests(self, pair: Pair, sides: Sequence[tuple[Side, Side]]) -> list[_Request]:
+        rows = recent_requests(pair, self._evidence.since) if _is_by_request(sides) else []
+        requests = [_Request(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"]) for row in rows]
+        return requests or [_Request("", "", pair["LastCall"])]
+
+    def _of_request(self, pair: Pair, sides: Sequence[tuple[Side, Side]], request: _Request) -> _Outcome:
+        service = pair["Destination"]
+        if self._leaves_audit(pair["Source"], service):
+            enforced = _combined(self._compare(ALLOW_ALL, new, service, request) for _, new in sides)
+            if enforced.effect == BLOCKED:
+                return enforced
+            if enforced.effect == DEPENDS and (doubt := self._not_proven_by_audit(pair, sides, request)):
+                return _Outcome(DEPENDS, doubt)
+        return _combined(self._compare(old.rule, new, service, request) for old, new in sides)
+
+    def _not_proven_by_audit(self, pair: Pair, sides: Sequence[tuple[Side, Side]], request: _Request) -> str:
+        """Return why audit mode has not shown that a request passes the current intentions; empty if it has."""
+        written = max(_written_at(old.decision) for old, _ in sides)
+        if pair["LastAudited"] > max(written, time_text(self._evidence.since)):
+            return (
+                f"audit mode has allowed calls that the intentions deny, last at {pair['LastAudited']}: "
+                "see them with lictor top, and allow them first"
+            )
+        if request.last_seen < written:
+            return "its last call is older than its intention: stay in audit mode, or use a shorter -since"
+        return ""
+
+    def _compare(self, old: Rule, new_side: Side, service: str, request: _Request) -> _Outcome | None:
+        """Return None if the request is denied both before and after."""
+        new = new_side.rule
+        if request.path:
+            old = reduced(old, request.method, request.path, self._evidence.normalization)
+            new = reduced(new, request.method, request.path, self._evidence.normalization)
+        if not may_allow(old):
+            return _Outcome(ALLOWED, _reason(new_side.decision, new)) if may_allow(new) else None
+        if not may_allow(new):
+            return _Outcome(BLOCKED, _reason(new_side.decision, new))
+        if not keeps_allowing(old, new, is_reduced=bool(request.path)):
+            return _Outcome(DEPENDS, self._doubt(old, new, service, request))
+        is_wider = new == ALLOW_ALL != old and not request.path
+        return _Outcome(ALLOWED, _reason(new_side.decision, new)) if is_wider else _Outcome("")
+
+    def _doubt(self, old: Rule, new: Rule, service: str, request: _Request) -> str:
+        required = [jwt for clause in new if clause.allows for jwt in clause.jwts]
+        if not all(has_jwts(clause, required) for clause, _ in reachable_allows(old)):
+            return f"the calls need a new JWT, and tokens are not recorded: {_TRY_IT}"
+        if any(clause.http.header for clause in (*old, *new)):
+            return f"the permissions match on headers, which are not recorded: {_TRY_IT}"
+        if is_pattern(request.path):
+            return (
+                "the permissions may deny some values, which are not recorded: "
+                f"allow them all with the PathRegex {allowing_regex(request.path)}, or {_TRY_IT}"
+            )
+        if request.path:
+            return f"the permissions may deny another interpretation of this path: {_TRY_IT}"
+        if service in self._evidence.hidden_paths:
+            return f"the token may not see the paths: it needs operator:read, or intentions:write on {service}"
+        if self._before.mode_of(service) == ENFORCE:
+            return f'the paths are not recorded: declare the protocol, and set the Meta {MODE_KEY} = "record"'
+        return (
+            f"the paths of calls up to {request.last_seen} are unknown, because they were not recorded as HTTP, or "
+            f"are like /a%2Fb: skip these calls with -since, or {_TRY_IT}"
+        )
 
 
-def _instance_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
-    return {
-        (intention_key(intention), intention.action, repr(intention.permissions))
-        for intention in intentions
-        if intention.source_service or intention.destination_service
-    }
+def _is_written(old: Side, new: Side) -> bool:
+    """Whether the change writes an intention for the destination itself, which may replace one that is not known."""
+    row = new.decision.intention
+    return row is not None and row != old.decision.intention and row.destination_name != WILDCARD
 
 
-def _covers(intention: tuple[IntentionKey, str, str], pair: Mapping[str, Any]) -> bool:
-    (source_service, source, destination_service, destination), _, _ = intention
-    return (source_service or source) in (pair["Source"], WILDCARD) and (destination_service or destination) in (
-        pair["Destination"],
-        WILDCARD,
-    )
+def _is_by_request(sides: Iterable[tuple[Side, Side]]) -> bool:
+    return any(new.decision.permissions and may_allow(new.rule) for _, new in sides)
 
 
-def _row(pair: Mapping[str, Any], effect: str, reason: str, method: str = "", path: str = "") -> Effect:
-    calls = pair["Calls"]
-    last = pair["LastCall"]
-    return Effect(pair["Source"], pair["Destination"], effect, method, path, calls, last, reason)
+def _combined(outcomes: Iterable[_Outcome | None]) -> _Outcome:
+    """Combine the outcomes for the instances and ports that a call may have used."""
+    reasons = dict(filter(None, outcomes))
+    if BLOCKED in reasons and len(reasons) > 1:
+        return _Outcome(
+            DEPENDS,
+            f"calls are recorded by service, and some instances or ports are cut ({reasons[BLOCKED]}): {_TRY_IT}",
+        )
+    effect = next((effect for effect in (BLOCKED, DEPENDS, ALLOWED) if effect in reasons), "")
+    return _Outcome(effect, reasons.get(effect, ""))
 
 
-def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tuple[str, ...]]:
-    source = Identity.named(pair["Source"])
-    destination = pair["Destination"]
-    old_decision = old.decide(source, destination, "")
-    new_decision = new.decide(source, destination, "")
-    if (old_decision.allowed, old_decision.permissions) == (new_decision.allowed, new_decision.permissions):
-        return
-    if not new_decision.permissions:
-        # Without permissions, all of the pair's requests are either allowed or blocked.
-        if new_decision.allowed and (not old_decision.allowed or pair["Refusals"]):
-            yield ALLOWED, _reason(new_decision)
-        elif not new_decision.allowed and (pair["Calls"] or pair["Active"]):
-            yield BLOCKED, _reason(new_decision)
-        return
-    recorded_requests = [request for request in pair["Requests"] if request["Path"]]
-    for request in recorded_requests:
-        http_request = Request(request["Method"], request["Path"])
-        old_result = old.decide_request(source, destination, "", http_request)
-        new_result = new.decide_request(source, destination, "", http_request)
-        if old_result.allowed != new_result.allowed:
-            yield ALLOWED if new_result.allowed else BLOCKED, _reason(new_result), request["Method"], request["Path"]
-    if _has_headers(old_decision) or _has_headers(new_decision):
-        yield DEPENDS, "the permissions match on headers, which are not recorded"
-    elif len(recorded_requests) < len(pair["Requests"]) or not recorded_requests:
-        yield DEPENDS, "the permissions apply to each request, and some methods and paths were not recorded"
+def _written_at(decision: Decision) -> str:
+    updated_at = decision.intention.updated_at if decision.intention is not None else ""
+    return time_text(datetime.fromisoformat(updated_at).timestamp()) if updated_at else ""
 
 
-def _reason(decision: Decision) -> str:
-    """Return a description of the rule behind the decision."""
+def _reason(decision: Decision, rule: Rule) -> str:
+    """Describe a decision. ``rule``: what is left of its rule for the request."""
     if decision.intention is None:
         return decision.reason
-    verdict = "allows it" if decision.allowed else "denies it"
-    if decision.permissions:
-        verdict = decision.outcome
+    if not decision.allowed and not decision.outcome and (decision.intention.permissions or decision.intention.jwt):
+        verdict = (
+            "it needs HTTP, but the port's protocol is tcp" if decision.intention.action != DENY else "denies it"
+        )
+    elif not decision.permissions:
+        verdict = decision.outcome or ("allows it" if decision.allowed else "denies it")
+    elif may_allow(rule):
+        is_certain = rule[0].allows and rule[0].http == EVERY_REQUEST and not rule[0].jwts
+        verdict = "a permission allows the request" if is_certain else decision.outcome
+    else:
+        verdict = "a permission denies the request" if rule else "no permission covers the request"
     return f"intention {describe(decision.intention)}: {verdict}"
-
-
-def _has_headers(decision: Decision) -> bool:
-    return any(permission.http.header for permission in decision.permissions)

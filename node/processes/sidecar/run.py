@@ -186,6 +186,7 @@ class Runner:
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
         if proxy_task is not None and not proxy_task.done() and not self.replaces:
+            await self.stream.report_now()
             await self._drain()
         await self.sidecar.close()
         if proxy_task is not None:

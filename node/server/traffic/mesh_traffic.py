@@ -11,10 +11,18 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
+from node.backend.protocol.call_rpcs import (
+    CallEvidence,
+    GetCallEvidence,
+    RememberCalls,
+    RememberedCalls,
+    ReportedCalls,
+)
 from node.backend.protocol.declarations import OperatorRpc, encode_rpc
 from node.backend.protocol.reports import (
     MESSAGE_CHARS_MAX,
@@ -49,17 +57,23 @@ from node.observability.traffic.breakdown import (
     kubernetes_services,
     node_counts,
 )
+from node.observability.traffic.call_memory import known_since
 from node.observability.traffic.history import History, HistoryPart, ServiceHistory, service_history
 from node.observability.traffic.merge import seen_of, service_latencies, traffic_of
 from node.observability.traffic.route_traffic import routes_by_gateway
 from node.observability.traffic.uncounted import UncountedCaller, uncounted_callers
+from node.server.traffic.call_evidence import cluster_created_at, evidence_of
+from node.server.traffic.call_record import CallRecord
 from node.server.traffic.mesh_probes import PROBE_TIMEOUT_S, Probes
 from node.server.traffic.mesh_taps import Taps
 from node.server.traffic.watched_services import WatchedServices
 from node.tasks import Tasks
 from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.values.latency import NO_LATENCY
+from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import to_msgpack
+from raftstate.state.machine import StateMachine
+from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.server")
 
@@ -112,6 +126,8 @@ class MeshTraffic:
         agents: Callable[[], Iterable[str]],
         pod_identities: PodIdentities = lambda name: None,
         why_stuck: Callable[[str], str] = lambda node: "",
+        store: Callable[[], Store] = lambda: StateMachine().store,
+        calls_file: Path | None = None,
     ) -> None:
         """``call_server`` runs an RPC on another server, given its name, its address, the request and a timeout.
 
@@ -122,6 +138,10 @@ class MeshTraffic:
         self._servers = servers
         self._agents = agents
         self._why_stuck = why_stuck
+        self._store = store
+        self.calls = CallRecord(
+            calls_file, self._other_servers, lambda server, rpc: self._query_server(*server, rpc, RememberedCalls)
+        )
         self._reports: dict[str, _LastReport] = {}
         self._gathered: dict[str, _LastReport] = {}
         """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
@@ -147,9 +167,10 @@ class MeshTraffic:
         self._tasks = Tasks("mesh traffic")
 
     async def close(self) -> None:
-        """Cancel any collection in progress."""
+        """Cancel any collection in progress, and save the calls."""
         self.taps.close()
         await self._tasks.close()
+        await self.calls.close()
 
     async def report(self, rpc: Report) -> ReportInstructions:
         """Record an agent's report, and hold the response until the next report is due."""
@@ -162,6 +183,7 @@ class MeshTraffic:
         if previous is not None and self._now() - previous.at < STALE_AFTER_S:
             self._history.record(previous.report, report, time.time())
         self._reports[node] = _LastReport(self._now(), report)
+        self.calls.on_report(node, report)
         release = asyncio.Event()
         self._waiting[node] = release
         try:
@@ -177,6 +199,10 @@ class MeshTraffic:
         return ReportInstructions(
             self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node), watched
         )
+
+    async def remember_calls(self, rpc: RememberCalls) -> None:
+        """Record the last calls of an agent that is stopping."""
+        self.calls.on_report(rpc.node or self._node, read_report(rpc.report))
 
     def _report_interval_s(self) -> float:
         if self._now() >= self._watched_until:
@@ -195,10 +221,7 @@ class MeshTraffic:
 
     async def traffic(self, rpc: GetTraffic) -> Any:
         """Return the traffic of the mesh. If ``own`` is set, return only the reports of this server's agents."""
-        first_watcher = self._now() >= self._watched_until
-        self._watched_until = self._now() + WATCHER_TTL_S
-        if self._watched.add(rpc.breakdowns, self._now()) or first_watcher:
-            self._release_all()
+        self._watch(rpc.breakdowns)
         if rpc.own:
             return self._local_rows()
         if self._now() >= self._cached_until:
@@ -206,6 +229,13 @@ class MeshTraffic:
                 self._gather_task = self._tasks.spawn(self._gather())
             await asyncio.shield(self._gather_task)
         return self._cached_traffic | self._cached_by_service if rpc.by_service else self._cached_traffic
+
+    def _watch(self, breakdowns: tuple[str, ...] = ()) -> None:
+        """Have the agents report often."""
+        first_watcher = self._now() >= self._watched_until
+        self._watched_until = self._now() + WATCHER_TTL_S
+        if self._watched.add(breakdowns, self._now()) or first_watcher:
+            self._release_all()
 
     async def breakdown(self, rpc: GetBreakdown) -> ServiceBreakdown:
         """Return the recent calls to a service by subset, instance and route."""
@@ -233,9 +263,36 @@ class MeshTraffic:
         return uncounted_callers(reports, service, self._pod_identities(service) or (), time.time())
 
     async def observed_calls(self, rpc: GetObservedCalls) -> dict[str, Any]:
-        """Return all service-to-service calls that the agents have observed."""
-        await self.traffic(GetTraffic())
-        return seen_of(*self._latest)
+        """Return all service-to-service calls that are known."""
+        await asyncio.gather(self.traffic(GetTraffic()), self.calls.load(), self.calls.exchange())
+        reports, silent = self._latest
+        memory = self.calls.memory
+        for node, report in reports:
+            memory.add_node(node, report.since)
+        created_at = cluster_created_at(self._store())
+        return seen_of(reports, silent, memory.pairs(), lambda node: known_since(memory.coverage, [node], created_at))
+
+    async def call_evidence(self, rpc: GetCallEvidence) -> CallEvidence | ReportedCalls:
+        """Return the calls to some services. The other servers send only those of them that this one may lack."""
+        self._watch()
+        await self.calls.load()
+        parts: list[ReportedCalls | None] = []
+        if not rpc.own:
+            parts += await asyncio.gather(*(self._part_of(server, rpc) for server in self._other_servers()))
+        current = {node: row.report for node, row in self._reports.items() if self._now() - row.at < STALE_AFTER_S}
+        if None in parts:  # it runs an older release, or its agents are moving to other servers
+            await self.traffic(GetTraffic())
+            for node, report in self._latest[0]:
+                if node not in current and node in self._gathered:
+                    current[node] = report
+                    self.calls.on_report(node, report)
+        destinations = None if rpc.services is None else frozenset(map(name_key, rpc.services))
+        own = self.calls.part(current.items(), destinations, rpc.after if rpc.own else None, with_paths=rpc.paths)
+        return own if rpc.own else evidence_of(self._store(), rpc, [own, *filter(None, parts)])
+
+    async def _part_of(self, server: tuple[str, str], rpc: GetCallEvidence) -> ReportedCalls | None:
+        request = GetCallEvidence(rpc.services, paths=rpc.paths, own=True, after=self.calls.cursors.get(server[0]))
+        return await self._query_server(*server, request, ReportedCalls)
 
     async def token_users(self, rpc: GetTokenUsers) -> dict[str, Any]:
         """Return what depends on which ACL token, and the nodes for which that is not known."""

@@ -12,6 +12,7 @@ from node.backend.interface import APPLY_TIMEOUT_S, Applied, Contact, QueryResul
 from node.backend.protocol import canary_rpcs, reports
 from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol.ca_rpcs import GetCaSchedules
+from node.backend.protocol.call_rpcs import GetCallEvidence
 from node.backend.protocol.declarations import RPCS, OperatorRpc, decode_rpc
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.load_rpcs import GetLoad, Load
@@ -74,7 +75,7 @@ class LocalBackend:
         self.secrets = TokenSecrets(KeyRing(bytes(32)))
         self.logins = Logins(self, self.secrets, "dc1")
         self._node, self._address = node, address
-        self.mesh = MeshTraffic(node, _no_server, tuple, tuple)
+        self.mesh = MeshTraffic(node, _no_server, tuple, tuple, store=lambda: self.machine.store)
         self.external = ExternalChecks(lambda: self.machine.store, self.apply)
         self.load = Load()
         self.canaries = CanaryLeader(
@@ -99,6 +100,7 @@ class LocalBackend:
             reports.Report: self.mesh.report,
             reports.GetTraffic: self.mesh.traffic,
             reports.GetObservedCalls: self.mesh.observed_calls,
+            GetCallEvidence: self.mesh.call_evidence,
             reports.GetTokenUsers: self.mesh.token_users,
             reports.GetRouteTraffic: self.mesh.routes,
             reports.GetHistory: self.mesh.history,

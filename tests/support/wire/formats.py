@@ -23,7 +23,7 @@ from node.agent.checks import ttl_states
 from node.api.http.endpoints.event import Event
 from node.api.http.responses.agent import Coordinate
 from node.backend.acl.queries import QUERIES
-from node.backend.protocol import reports, wire
+from node.backend.protocol import call_rpcs, reports, wire
 from node.backend.protocol.declarations import RPCS
 from node.backend.rpc import frames
 from node.multicluster.federation import messages as link_messages
@@ -94,6 +94,8 @@ _MESSAGES: dict[str, Any] = {
     "mesh traffic report": reports.AgentTraffic,
     "mesh traffic reply": reports.ReportInstructions,
     "mesh traffic row": mesh_traffic._Row,
+    "mesh call evidence": call_rpcs.CallEvidence,
+    "mesh call evidence of one server": call_rpcs.ReportedCalls,
     "mesh tap request": reports.TapRequest,
     "mesh tap reply": reports.TapReply,
     "mesh probe request": reports.AgentProbeRequest,
@@ -115,6 +117,7 @@ _FILES: dict[str, Any] = {
     "snapshot state header": snapshot._Header,
     "snapshot state end": snapshot._End,
     "history manifest": Manifest,
+    "observed calls": call_rpcs.RememberedCalls,
     "recovery file": membership.Recovery,
     "rejoin marker": rejoin.Marker,
     "node CA": NodeCa,

@@ -48,7 +48,7 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All calls between services that the agents have recorded, with methods and paths where known.
+    """All calls between services that the servers remember, with methods and paths where known.
 
     ``?shared`` adds the calls in the datacenters that share this one's intentions.
     """

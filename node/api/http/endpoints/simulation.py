@@ -2,29 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from aiohttp import web
 
-from node.api.http.endpoints.intentions import IntentionBody, name_of, prepare_intention, source_of, with_identities
-from node.api.http.endpoints.mesh import observed_calls
+from node.api.http.endpoints.intentions import IntentionBody
+from node.api.http.reads.call_evidence import call_evidence, calls_with_paths, evidence_of_older_servers, gaps_of
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls, json_response
+from node.api.http.writes.intention_drafts import drafts_of, single_drafts_of
 from node.api.http.writes.writing import body_as
+from node.backend.fairness.scheduler import batches
+from node.backend.new_defaults import as_looked_up
+from node.backend.protocol.call_rpcs import CallEvidence, RememberedPair
 from node.backend.selection.gateways import entries_of
 from node.config.input.config_entries import stored_entry
-from node.errors import Refused
+from node.observability.traffic.decisions import OTHER_SERVICE
 from node.observability.traffic.egress import egress_effects, narrow_callers
-from node.observability.traffic.simulate import Effect, changed, simulated, unchecked_effect
+from node.observability.traffic.ledger import KEEP_S
+from node.observability.traffic.merge import seen_pair, time_text
+from node.observability.traffic.proposal import Proposal
+from node.observability.traffic.simulate import Effect, Evidence, Gap, Prediction, changed, unchecked_effect
 from proxy.authz import compile_policy
-from raftstate.model.rows.intention import ALLOW, DENY, Intention
+from raftstate.acl.rules import INTENTION
+from raftstate.entries.kinds.mesh import normalization_of
+from raftstate.model.rows.intention import ALLOW, DENY, WILDCARD, Intention
+from raftstate.model.values.clusters import split_qualified_name
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
 from raftstate.model.wire import Wire
 
+HIDDEN = "the token cannot read all callers or intentions: use one that can read all services and their intentions"
+
 routes = Routes("mesh", read=FILTER, write=FILTER)
+
+
+class EntryName(Wire, frozen=True):
+    """A configuration entry."""
+
+    kind: str
+    name: str
 
 
 class SimulateBody(Wire, frozen=True):
@@ -37,23 +59,23 @@ class SimulateBody(Wire, frozen=True):
     default: str = ""
     """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
     config_entries: tuple[dict[str, Any], ...] = ()
-    """Entries to create or replace. Their effect on connections that leave the mesh is predicted."""
+    """Entries to create or replace. They may end audit mode, or affect the connections that leave the mesh."""
+    delete_config_entries: tuple[EntryName, ...] = ()
+    resolve: bool = False
+    """Predict a write to ``connect/intentions``, and not a batch: a name may be an instance's ID, and an omitted
+    ``JWT`` is inherited."""
+    since_seconds: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    """Only calls within this period count. By default, all that the servers remember."""
+    ignore_audit: bool = False
+    """Predict as if no service were in audit mode."""
 
 
-class _Change(NamedTuple):
-    """A validated request."""
-
-    before: list[Intention]
-    after: list[Intention]
-    entries: tuple[dict[str, Any], ...]
-
-
-class _Prediction(NamedTuple):
+class _Result(NamedTuple):
     """The effects in one or several datacenters."""
 
     effects: list[Effect]
-    is_filtered: bool
-    """Whether ACLs hide some of the calls."""
+    known_since: float
+    """Earlier calls to an affected service are lost; 0 if none within the period is."""
 
 
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, response=list[Effect])
@@ -65,103 +87,158 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
-    change = await _change_of(ctx, body)
+    proposal = await _proposal_of(ctx, body)
     default_allow = body.default == ALLOW if body.default else ctx.default_allow
-    prediction = await _predict(ctx, ctx, change, default_allow)
-    if body.intentions or body.delete or body.config_entries:
-        shared = await read_shared(ctx, lambda other: _predict(other, ctx, change, other.default_allow))
-        if shared.results or shared.unchecked:
-            prediction = _combined({ctx.datacenter: prediction} | shared.results, shared.unchecked)
-    return json_response(prediction.effects, headers=filtered_by_acls(prediction.is_filtered))
+    result = await _predict(ctx, ctx, body, proposal, default_allow)
+    if proposal.services != frozenset() or proposal.changes_egress:
+        shared = await read_shared(ctx, lambda other: _predict(other, ctx, body, proposal, other.default_allow))
+        unchecked = shared.unchecked if shared.unchecked and proposal.may_narrow_anywhere() else {}
+        if shared.results or unchecked:
+            result = _combined({ctx.datacenter: result} | shared.results, unchecked)
+    headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
+    return json_response(
+        result.effects, headers=headers | {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS}
+    )
 
 
-async def _change_of(ctx: Context, body: SimulateBody) -> _Change:
+async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
     """Raises BadRequest."""
-    upserts = await drafts_of(ctx, body.intentions)
-    existing = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
-    if unknown := set(body.delete) - {item.id for item in existing}:
+    stored = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
+    if unknown := set(body.delete) - {item.id for item in stored}:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
-    return _Change(existing, changed(existing, upserts, body.delete), body.config_entries)
-
-
-async def drafts_of(ctx: Context, bodies: Sequence[IntentionBody]) -> list[Intention]:
-    """Return intentions as they would be stored. Raises BadRequest."""
-    return [_intention(await with_identities(ctx, body)) for body in bodies]
-
-
-async def _predict(ctx: Context, origin: Context, change: _Change, default_allow: bool) -> _Prediction:
-    """Return the effects in one datacenter, whose default is ``default_allow`` afterwards."""
-    pairs, is_filtered = await _pairs(ctx, origin)
-    after = change.after, default_allow
-    effects = simulated(pairs, (change.before, ctx.default_allow), after)
-    effects += await _egress_effects(ctx, origin, change.entries, after)
-    return _Prediction(effects, is_filtered)
-
-
-def _combined(by_datacenter: Mapping[str, _Prediction], unchecked: Mapping[str, str]) -> _Prediction:
-    """Label each effect with its datacenter, and add one for each datacenter that could not be read."""
-    effects: list[Effect] = []
-    for name, prediction in by_datacenter.items():
-        effects += (msgspec.structs.replace(effect, datacenter=name) for effect in prediction.effects)
-    effects += (unchecked_effect(name, error) for name, error in unchecked.items())
-    return _Prediction(effects, any(prediction.is_filtered for prediction in by_datacenter.values()))
-
-
-async def _egress_effects(
-    ctx: Context, origin: Context, entries: Sequence[dict[str, Any]], intentions: tuple[list[Intention], bool]
-) -> list[Effect]:
-    """Return the effects of new entries on the connections that leave the mesh. Raises BadRequest."""
-    if not entries:
-        return []
-    before = await entries_of(ctx.backend)
+    if body.resolve:
+        upserts = await single_drafts_of(ctx, body.intentions, stored)
+    else:
+        upserts = await drafts_of(ctx, body.intentions)
     try:
-        written = {(kind, name): entry for kind, name, entry in map(stored_entry, entries)}
+        written = {(kind, name): entry for kind, name, entry in map(stored_entry, body.config_entries)}
     except ValueError as error:
         raise BadRequest(f"ConfigEntries: {error}") from None
-    after = {**before, **written}
+    deleted = {(item.kind, item.name) for item in body.delete_config_entries}
+    entries = await entries_of(ctx.backend)
+    entries_after = entries
+    if written or deleted:
+        kept = {key: entry for key, entry in entries.items() if key not in deleted}
+        entries_after = await as_looked_up(ctx.backend, kept | written)
+    return Proposal(stored, changed(stored, upserts, body.delete), entries, entries_after)
+
+
+async def _predict(
+    ctx: Context, origin: Context, body: SimulateBody, proposal: Proposal, default_allow: bool
+) -> _Result:
+    """Return the effects in one datacenter, whose default is ``default_allow`` afterwards.
+
+    ``origin``: the request's own context, whose permissions also apply.
+    """
+    effects = await _egress_effects(ctx, origin, proposal, default_allow)
+    services = proposal.services if default_allow == ctx.default_allow else None
+    if services is not None and not services:
+        return _Result(effects, 0.0)
+    before, after = proposal.rules(services, ctx.default_allow, default_allow)
+    callers = {row.source_service for row in (*before.intentions, *after.intentions)} - {""}
+    known = await call_evidence(ctx, services, callers) or await evidence_of_older_servers(ctx, services or ())
+    now = time.time()
+    since = now - min(body.since_seconds or KEEP_S, KEEP_S)
+    viewer = _Viewer(ctx, origin)
+    hidden_paths: set[str] = set()
+    evidence = Evidence(
+        known.callers | {name: service.instances for name, service in known.services.items()},
+        since=since,
+        normalization=normalization_of(proposal.entries_before.get(("mesh", "mesh"))),
+        hidden_paths=hidden_paths,
+        ignores_audit=body.ignore_audit,
+    )
+    prediction = Prediction(before, after, evidence)
+    pairs = await _affected(prediction, [pair for pair in known.pairs if viewer.sees(pair)])
+    by_request = {pair.destination for pair in pairs if prediction.needs_paths(pair.source, pair.destination)}
+    detailed = await calls_with_paths(ctx, origin, by_request)
+    hidden_paths.update(by_request - detailed.keys())
+    pairs = [pair for pair in pairs if pair.destination not in detailed]
+    pairs += (pair for rows in detailed.values() for pair in rows if viewer.sees(pair))
+    pairs.sort(key=lambda pair: (pair.source, pair.destination))
+    open_pairs = set(known.open)
+    found: list[Effect] = []
+    async for batch in batches(pairs):
+        found += prediction.effects(
+            seen_pair(pair, is_open=(pair.source, pair.destination) in open_pairs) for pair in batch
+        )
+    doubts = prediction.doubts(viewer.gaps(known, since, now))
+    visible = {name: item for name, item in known.services.items() if viewer.sees_service(name)}
+    lost = max((item.known_since for item in visible.values()), default=0.0)
+    return _Result([*found, *viewer.anonymized(doubts), *effects], min(lost, now) if lost > since else 0.0)
+
+
+async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list[RememberedPair]:
+    affected: list[RememberedPair] = []
+    async for batch in batches(pairs):
+        affected += (pair for pair in batch if prediction.affects(pair.source, pair.destination))
+    return affected
+
+
+class _Viewer(NamedTuple):
+    """What a token may learn. Of what it cannot read, that is only whether a change might block some call."""
+
+    ctx: Context
+    origin: Context
+
+    def _may_read(self, resource: str, name: str) -> bool:
+        return self.ctx.may_read(resource, name) and self.origin.may_read(resource, name)
+
+    def sees_caller(self, name: str) -> bool:
+        return self._may_read("service", name) and self._may_read("service", split_qualified_name(name)[0])
+
+    def sees_service(self, name: str) -> bool:
+        return self._may_read("service", name) and self._may_read(INTENTION, name)
+
+    def sees(self, pair: RememberedPair) -> bool:
+        if self.ctx.reader is None and self.origin.reader is None:
+            return True
+        return self.sees_caller(pair.source) and self.sees_service(pair.destination)
+
+    def gaps(self, known: CallEvidence, since: float, now: float) -> Iterable[Gap]:
+        hidden: dict[str, list[str]] = {}
+        for pair in known.pairs:
+            if pair.calls and pair.last_call >= since and not self.sees(pair):
+                hidden.setdefault(pair.destination, []).append(pair.source)
+        for name, service in sorted(known.services.items()):
+            gaps = list(gaps_of(name, service, since, now))
+            if not self.sees_service(name):
+                yield from [Gap(name, HIDDEN, hides_rules=True)] if gaps or name in hidden else ()
+                continue
+            if name in hidden:
+                # Which of them a change affects would tell their names. A caller in another datacenter may be hidden
+                # although the service of that name is not.
+                services = {split_qualified_name(source)[0] for source in hidden[name]}
+                yield Gap(name, HIDDEN, hides=partial(self._may_be_hidden, services))
+            yield from gaps
+
+    def _may_be_hidden(self, hidden_services: set[str], source: str) -> bool:
+        is_unnamed = source.startswith(OTHER_SERVICE)
+        return is_unnamed or source in hidden_services or not self.sees_caller(source)
+
+    def anonymized(self, doubts: Sequence[Effect]) -> list[Effect]:
+        """Replace the rows for hidden services with a single one."""
+        visible = [effect for effect in doubts if self.sees_service(effect.destination)]
+        hidden = [effect for effect in doubts if not self.sees_service(effect.destination)]
+        return [*visible, *(msgspec.structs.replace(effect, destination=WILDCARD) for effect in hidden[:1])]
+
+
+def _combined(by_datacenter: Mapping[str, _Result], unchecked: Mapping[str, str]) -> _Result:
+    """Label each effect with its datacenter, and add one for each datacenter that could not be read."""
+    effects: list[Effect] = []
+    for name, result in by_datacenter.items():
+        effects += (msgspec.structs.replace(effect, datacenter=name) for effect in result.effects)
+    effects += (unchecked_effect(name, error) for name, error in unchecked.items())
+    return _Result(effects, max(result.known_since for result in by_datacenter.values()))
+
+
+async def _egress_effects(ctx: Context, origin: Context, proposal: Proposal, default_allow: bool) -> list[Effect]:
+    """Return the effects of new entries on the connections that leave the mesh."""
+    if not proposal.changes_egress:
+        return []
     traffic = (await ctx.mesh.read())[1]
     rows = [row for row in traffic.get("Egress", ()) if origin.may_read("service", row["Source"])]
     running = {row["Service"] for row in traffic["Sidecars"] if row["Ready"]}
     narrow = narrow_callers(traffic["Sidecars"])
-    return list(egress_effects(rows, before, after, compile_policy(*intentions), running, narrow))
-
-
-async def _pairs(ctx: Context, origin: Context) -> tuple[list[dict[str, Any]], bool]:
-    """Return the observed calls between services that the token may read, and whether any were filtered out.
-
-    Methods and paths require ``operator:read``. ``origin``: the request's own context, whose permissions also apply.
-    """
-    try:
-        pairs = (await observed_calls(ctx))["Pairs"]
-    except Refused as error:
-        if error.http_status != 403:
-            raise
-        pairs = [pair | {"Requests": []} for pair in (await ctx.mesh.read())[1]["Pairs"]]
-    visible = [pair for pair in pairs if _may_read(ctx, pair) and _may_read(origin, pair)]
-    return visible, ctx.mesh.filtered or len(visible) < len(pairs)
-
-
-def _may_read(ctx: Context, pair: Mapping[str, Any]) -> bool:
-    return ctx.may_read("service", pair["Source"]) and ctx.may_read("service", pair["Destination"])
-
-
-def _intention(body: IntentionBody) -> Intention:
-    """Return an intention as it would be stored. Raises BadRequest."""
-    if body.action == DENY:  # clients may send back the entry's JWT, which does not apply to a deny intention
-        body = msgspec.structs.replace(body, jwt=None)
-    row = body.intention()
-    if row.action not in (ALLOW, DENY) and not row.permissions:
-        raise BadRequest(
-            f"{row.source_name} => {row.destination_name} needs either an Action (allow or deny) or Permissions"
-        )
-    source = source_of(row.source_name, "SourceName")
-    destination = name_of(row.destination_name, "DestinationName")
-    return prepare_intention(row, **_side_fields("source", source), **_side_fields("destination", destination))
-
-
-def _side_fields(side: str, reference: str) -> dict[str, str]:
-    """Return the fields of an intention for one side, which is a service or ``SERVICE:INSTANCE``."""
-    service, colon, instance = reference.partition(":")
-    if colon and "/" not in reference:  # peer:PEER/NAME is not an instance
-        return {f"{side}_name": instance, f"{side}_service": service}
-    return {f"{side}_name": reference}
+    policy = compile_policy(proposal.after, default_allow)
+    return list(egress_effects(rows, proposal.entries_before, proposal.entries_after, policy, running, narrow))

@@ -236,11 +236,13 @@ class SeenRequest(TypedDict):
 
     Method: str
     Path: str
+    Pattern: NotRequired[str]
+    """Such as ``/orders/{n}``. If it is set, ``Path`` is empty."""
     LastSeen: str
 
 
 class SeenPair(TypedDict):
-    """Calls from one service to another, as far back as the agents' records go."""
+    """Calls from one service to another, in the last seven days."""
 
     Source: str
     Destination: str
@@ -272,8 +274,8 @@ class MeshTokens(TypedDict):
 
 
 class MeshSeen(TypedDict):
-    """``/v1/mesh/seen``. ``Since``: when each node's agent started recording. ``Uncounted``: services with a sidecar
-    that does not report the calls it admits, such as Envoy.
+    """``/v1/mesh/seen``. ``Since``: when the known calls to each node begin; empty if none is lost. ``Uncounted``:
+    services with a sidecar that does not report the calls it admits, such as Envoy.
     """
 
     Pairs: list[SeenPair]

@@ -116,8 +116,8 @@ async def test_the_effects_of_a_change_are_filtered_by_read_permission(tmp_path:
 
         narrow = {"Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/a"}}]}
         rows = [{"SourceName": source, "DestinationName": "api", **narrow} for source in ("web", "cart")]
-        assert await simulate(operator, Intentions=rows) == [("cart", "depends", ""), ("web", "allowed", "/a")]
-        assert await simulate(reader, Intentions=rows) == [("web", "depends", "")], "paths are for operators"
+        assert await simulate(operator, Intentions=rows) == [("cart", "allowed", ""), ("web", "allowed", "/a")]
+        assert await simulate(reader, Intentions=rows) == [("web", "allowed", "")], "paths are for operators"
         assert await simulate(operator, Default="allow") == [("cart", "allowed", ""), ("web", "allowed", "")]
         assert await simulate(operator) == []
         inherited = {"Action": "deny", "JWT": {"Providers": [{"Name": "idp"}]}}

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.observability.traffic.learn import learned_intentions
+from node.observability.traffic.learn import learned_intentions, unused_permissions
 from node.observability.traffic.merge import time_text
 from proxy.authz import Request, compile_policy
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
@@ -120,3 +120,36 @@ def test_a_new_source_needs_the_jwt_that_all_others_need() -> None:
         seen(pair("web", "api")), [Intention("app", "api", action="allow", jwt=JWT)], HOUR_AGO
     )
     assert learned.jwt == JWT
+
+
+def folded(source: str, *patterns: str) -> dict[str, Any]:
+    rows = [{"Method": "GET", "Path": "", "Pattern": pattern, "LastSeen": time_text(NOW)} for pattern in patterns]
+    return pair(source, "api", Requests=rows)
+
+
+def test_more_patterns_than_an_intention_has_permissions_are_joined() -> None:
+    patterns = [f"/v1/things-{number}/{{n}}" for number in range(2 * PERMISSIONS_MAX)]
+    (learned,) = learned_intentions(seen(folded("web", *patterns)), (), HOUR_AGO)
+    policy = compile_policy([learned], default_allow=False)
+    paths = ("/v1/things-0/7", "/v1/things-255/8", "/v1/things-256/8", "/v1/things-0/x")
+    decisions = [policy.decide_request(Identity("web"), "api", "", Request("GET", path)) for path in paths]
+    assert [item.allowed for item in decisions] == [True, True, False, False]
+
+
+def test_nothing_is_narrowed_for_a_doubtful_destination() -> None:
+    held = [
+        Intention("*", "*", action="allow"),
+        Intention("old", "api", action="allow"),
+        Intention("web", "api-1", destination_service="api", action="allow"),
+    ]
+    rows = seen(pair("web", "api", ("GET", "/a")), pair("web", "db"))
+    found = learned_intentions(rows, held, HOUR_AGO, {"api"})
+    assert found == [*held, Intention("web", "db", action="allow")]
+
+
+def test_a_permission_is_unused_only_if_every_request_is_known() -> None:
+    prefixes = ("/orders/", "/orders/7", "/admin", "/users/a")
+    row = Intention("*", "api", permissions=tuple(Permission("allow", HTTPMatch(path_prefix=p)) for p in prefixes))
+    known = folded("web", "/orders/{n}", "/users/{any}")
+    assert list(unused_permissions(seen(known), [row], HOUR_AGO)) == [(row, [1, 2])]
+    assert list(unused_permissions(seen(known, pair("cart", "api")), [row], HOUR_AGO)) == []

@@ -70,7 +70,7 @@ export function edit(given, state, live) {
   const update = () => {
     rules.element.hidden = action.read() !== "requests";
     const full = { ...given, Action: undefined, Permissions: undefined, ...draft() };
-    const same = others().filter((one) => one.SourceName !== full.SourceName || one.SourcePeer !== full.SourcePeer || one.DestinationName !== full.DestinationName);
+    const same = others().filter((one) => idOf(one) !== idOf(full));
     fill(overridden, overridesOf(full).map((row) => h("p", { class: "hint" }, icon("warning"), ` ${describeOverride(row)}.`)));
     shown.show(state.intentions, full.SourceName && full.DestinationName ? [...same, full] : state.intentions);
   };

@@ -8,11 +8,12 @@ const ROWS_MAX = 6;
 const DEBOUNCE_MS = 200;
 const GROUPS = [
   ["cut", "bad", "cross", "Blocks live calls"],
+  ["depends", "note", "warning", "May block calls"],
   ["allowed", "good", "check", "Allows calls that are currently denied"],
-  ["depends", "note", "info", "Depends on the request"],
 ];
 
 const figures = (effect, traffic) => {
+  if (effect.Source === "*") return "unknown calls";
   if (effect.Path) return `${effect.Method} ${effect.Path}`;
   // The page has the rates of only one datacenter.
   const pair = effect.Datacenter ? null : traffic?.Pairs.find((one) => one.Source === effect.Source && one.Destination === effect.Destination);
@@ -25,7 +26,7 @@ const figures = (effect, traffic) => {
 /** Return the difference from `before` to `after`, as the body for `/v1/mesh/simulate`. */
 const change = (before, after) => {
   const kept = new Set(after);
-  return { Intentions: after.filter((row) => !before.includes(row)), Delete: before.filter((row) => !kept.has(row)).map((row) => row.ID) };
+  return { Resolve: true, Intentions: after.filter((row) => !before.includes(row)), Delete: before.filter((row) => !kept.has(row)).map((row) => row.ID) };
 };
 
 /**
@@ -77,7 +78,7 @@ const group = (tone, iconName, title, effects, traffic) =>
       effects
         .toSorted((a, b) => b.Calls - a.Calls)
         .slice(0, ROWS_MAX)
-        .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination), one.Datacenter && ` in ${one.Datacenter}`), h("span", { class: "faint" }, figures(one, traffic)))),
+        .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination), one.Datacenter && ` in ${one.Datacenter}`), h("span", { class: "faint" }, figures(one, traffic)), one.Effect === "depends" && h("p", { class: "hint" }, one.Reason))),
       effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${plural(effects.length - ROWS_MAX, "more")}`),
     ),
   );

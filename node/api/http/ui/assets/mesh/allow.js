@@ -50,7 +50,10 @@ async function allow(source, destination, port) {
   const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
   const rows = await read();
   const deciding = async (change) => (await verdictsOf([[source, destination]], rows, change))[0].decided;
-  const matching = await deciding();
+  const [{ decided: matching, overrides }] = await verdictsOf([[source, destination]], rows);
+  const [assumed] = await verdictsOf([[source, destination]], rows, { Intentions: [{ SourceName: sourceOf(source), DestinationName: destination, Action: "allow" }] });
+  const obstacle = [...overrides, ...assumed.overrides].find((row) => effect(row) !== "allow");
+  if (obstacle) throw new Error(`The intention ${pairOf(obstacle)} decides these calls for one instance. Change it in Intentions.`);
   if (matching?.Ports && (!port || effect(matching) === "deny")) throw new Error(`The intention ${pairOf(matching)} is limited to named ports. Change them in Intentions.`);
   if (matching && effect(matching) === "allow" && (!matching.Ports || matching.Ports.includes(port))) return true;
   const exact = matching?.SourceName === locate(source).service && matching.DestinationName === destination ? matching : null;

@@ -1,0 +1,190 @@
+"""``lictor intentions learn``: derive intentions from the observed calls."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, cast
+
+from cli.api.client import API_FLAGS, Api
+from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_reports, period_of
+from cli.errors import CliError, UsageError
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, name_list, note, print_document, print_table
+from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
+    from cli.commands.intentions.safe_plan import SafePlan
+    from node.api.client.results import MeshSeen, SeenPair
+    from node.api.desired_state.plan import Change
+    from node.api.desired_state.rows import Row
+
+commands = Commands()
+
+
+@commands.add(
+    "intentions learn",
+    SINCE,
+    Flag("apply", "write the intentions", switch=True),
+    Flag("prune", "with -apply: delete intentions that allow more than the observed calls", switch=True),
+    Flag("gateway", "the terminating gateway for hosts outside the mesh (default: the only one)", "NAME"),
+    Flag("format", "print a file for lictor apply: hcl, yaml or json", "FORMAT"),
+    Flag("json", "the same as -format json", switch=True),
+    *API_FLAGS,
+    example="-since 24h -format hcl",
+)
+def learn(args: Args) -> None:
+    """Show the smallest set of intentions that allows the observed calls.
+
+    Deny intentions are kept. So are all intentions of a service whose calls a change might block. Each host outside
+    the mesh that a transparent proxy has called becomes an external service. See docs/reference/predictions.md.
+    """
+    from cli.commands.apply.formats import SUFFIXES, write_document
+    from cli.commands.intentions.egress import plan_egress
+    from cli.commands.intentions.safe_plan import SafePlan
+    from cli.terminal.input.files import JSON
+    from node.api.desired_state.plan import plan
+    from node.api.desired_state.rows import INTENTION, DesiredState, to_document
+
+    kind = JSON if args.boolean("json") else args.text("format")
+    if kind and kind not in SUFFIXES.values():
+        raise UsageError(f"lictor intentions learn: -format must be hcl, yaml or json, not {kind!r}")
+    if args.boolean("apply") and kind:
+        raise UsageError(f"lictor intentions learn: -apply prints a diff, so it cannot be used with {kind.upper()}")
+    if args.boolean("prune") and not args.boolean("apply"):
+        raise UsageError("lictor intentions learn: -prune requires -apply")
+    period_s = period_of(args)
+    api = Api.of(args)
+    await_reports(api)
+    traffic = api.mesh.seen().fetch()
+    for name, error in traffic.get("Unchecked", {}).items():
+        text = f"datacenter {name} could not be checked, and may need intentions that are missing here: {error}"
+        if args.boolean("apply"):
+            raise CliError(f"Nothing was applied: {text}. Retry, or review the output of -format hcl and apply that.")
+        note(f"Warning: {text}")
+    applies = args.boolean("apply")
+    prunes = args.boolean("prune")
+    egress = plan_egress(api, traffic, time.time() - period_s, args.text("gateway"), applies=applies)
+    seen = traffic | {"Pairs": [*traffic["Pairs"], *cast("list[SeenPair]", egress.pairs)]}
+    learned = SafePlan(api, seen, period_s)
+    rows = learned.rows(prune=prunes or not applies)  # a file may be applied with -prune
+    if kind:
+        document = to_document([*rows, *egress.rows]) or {"Intentions": []}
+        print_document(write_document(document, kind), is_json=kind == JSON)
+    elif not applies:
+        _print_learned(rows, learned.stored, seen)
+        _print_external(egress.rows)
+    if period_s > REMEMBERED_S:
+        note("Note: calls are remembered for only 7 days.")
+    notes = (*_evidence_notes(traffic, learned), *_plan_notes(traffic, learned, rows, pruned=prunes), *egress.notes)
+    for text in notes:
+        note(f"Note: {text}")
+    if applies:
+        desired = DesiredState([*rows, *egress.rows], {INTENTION})
+        _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
+
+
+def _apply(args: Args, api: Api, changes: list[Change]) -> None:
+    from cli.api.undo_hint import undoable
+    from cli.commands.apply.command import print_changes, write
+    from node.api.desired_state.batches import split_batches
+
+    print_changes(changes)
+    if changes:
+        with undoable(args, api, is_series=len(split_batches(changes)) > 1) as writer:
+            write(writer, changes)
+        echo("Applied.")
+
+
+def _print_learned(rows: list[Row], stored_rows: list[Row], observed: MeshSeen) -> None:
+    if not rows:
+        echo("No calls were observed, so there is nothing to allow.")
+        return
+    existing = {row.name: row for row in stored_rows}
+    calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
+    cells = []
+    for row in rows:
+        source, _, destination = row.name.partition(" => ")
+        pair = calls.get(row.name)
+        before = existing.get(row.name)
+        if before is None:
+            state = "new"
+        elif before == row:
+            state = "unchanged"
+        else:
+            state = "changed"
+        count = pair.get("Calls", "-") if pair else "-"
+        last_call = pair.get("LastCall") if pair else ""
+        cells.append((source, destination, _action(row), count, last_call or "-", state))
+    print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
+
+
+def _print_external(entries: list[Row]) -> None:
+    cells = [
+        (row.name, host_port(destination["Addresses"][0], destination["Port"]))
+        for row in entries
+        if (destination := row.fields.get("Destination"))
+    ]
+    if cells:
+        echo("")
+        print_table(("New external service", "Destination"), cells)
+
+
+def _action(row: Row) -> str:
+    """Return an intention's action, or a summary of its first permission."""
+    if "Permissions" not in row.fields:
+        return str(row.fields["Action"])
+    first, *rest = row.fields["Permissions"]
+    text = f"{first['Action']} {_requests_of(first)}".strip()
+    return f"{text} +{len(rest)}" if rest else text
+
+
+def _requests_of(permission: Mapping[str, Any]) -> str:
+    http = permission.get("HTTP", {})
+    path = next((http[name] for name in ("PathExact", "PathPrefix", "PathRegex") if name in http), "")
+    headers = (f"with {header['Name']}" for header in http.get("Header", ()))
+    return " ".join(part for part in (",".join(http.get("Methods", ())), path, *headers) if part)
+
+
+def _evidence_notes(observed: MeshSeen, learned: SafePlan) -> Iterator[str]:
+    """Yield what is not known about the calls, and which intentions are therefore kept."""
+    from node.observability.traffic.merge import time_text
+
+    since = time_text(learned.since)
+    if late := [f"{node} before {start}" for node, start in sorted(observed["Since"].items()) if start > since]:
+        yield f"some calls are lost, and are not included: those to {name_list(late)}."
+    if observed["Silent"]:
+        yield f"no report from the agents of {name_list(observed['Silent'])}: calls to their services may be missing."
+    if services := [name for name in observed["Uncounted"] if name not in learned.kept]:
+        yield (
+            f"the sidecars of {name_list(services)} have not reported which calls they allowed (Envoy never does), "
+            "so the intentions for these services are unchanged."
+        )
+    by_reason: dict[str, list[str]] = {}
+    for service, reason in sorted(learned.kept.items()):
+        by_reason.setdefault(reason, []).append("all services" if service == "*" else service)
+    for reason, names in by_reason.items():
+        yield f"the intentions for {name_list(names)} are kept, because a change might block calls: {reason}."
+
+
+def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, pruned: bool) -> Iterator[str]:
+    """Yield where the intentions allow less or more than was observed."""
+    from node.observability.traffic.learn import last_unknown_request
+    from node.observability.traffic.merge import time_text
+
+    fields = {row.name: row.fields for row in rows}
+    pairs = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
+    since = time_text(learned.since)
+    if denied := [name for name, pair in pairs.items() if pair["LastRefusal"] >= since and name not in fields]:
+        yield f"denied calls are excluded: {name_list(denied)}."
+    whole = (name for name in pairs if fields.get(name, {}).get("Action") == "allow")
+    if unknown := {name: last for name in whole if (last := last_unknown_request(pairs[name], learned.since))}:
+        yield (
+            f"all requests are allowed for {name_list(list(unknown))}, because some up to {max(unknown.values())} "
+            "were not recorded, or no permission can name them. To learn only from later calls, use -since."
+        )
+    too_broad = [row.name for row in learned.stored if row.name not in fields]
+    if too_broad and not pruned and not observed.get("Unchecked"):
+        yield f"these intentions allow more than was observed: {name_list(too_broad)}. -apply -prune deletes them."
+    for row, permissions in learned.unused_permissions(rows):
+        yield f"no call has used these permissions of {row.name}: {'; '.join(map(_requests_of, permissions))}."

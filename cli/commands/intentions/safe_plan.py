@@ -1,0 +1,111 @@
+"""Simulates what ``lictor intentions learn`` has derived, and withdraws each change that might block a call."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from cli.api.client import Api
+from cli.commands.apply.entry_jwt import entry_jwts
+from cli.commands.intentions.prediction import OLDER_AGENT, simulation_of
+from node.api.desired_state.plan import Change, plan
+from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
+from node.migration.importing.shared_jwt import allows
+from node.observability.traffic.learn import learned_intentions, unused_permissions
+from raftstate.model.rows.intention import WILDCARD, Intention
+from raftstate.model.values.predictions import CALLS_SINCE_HEADER
+
+
+class SafePlan:
+    """The learned intentions. ``seen`` is the body of ``/v1/mesh/seen``. Its methods raise UserFacingError."""
+
+    def __init__(self, api: Api, seen: Mapping[str, Any], period_s: float) -> None:
+        self._api = api
+        self._seen = seen
+        self._period_s = period_s
+        self.since = time.time() - period_s
+        stored = api.intentions.all().rows()
+        self._current = msgspec.convert(stored, list[Intention])
+        self.stored = [intention_from_api(row) for row in stored]
+        self.kept: dict[str, str] = {}
+        """The destinations whose intentions are kept, or ``*`` for all, and why."""
+
+    def rows(self, *, prune: bool) -> list[Row]:
+        """Return the intentions. ``prune``: whether the others will be deleted."""
+        if self._is_older_agent:
+            self.kept = {WILDCARD: OLDER_AGENT}
+            return self._learned()
+        frozen: set[str] = set()  # not even an allow is added for these, because it would inherit a JWT
+        while True:
+            rows = [row for row in self._learned() if not _is_for(frozen, row)]
+            rows += (row for row in self.stored if _is_for(frozen, row))
+            doubts = self._doubts(plan(DesiredState(rows, {INTENTION}), self.stored, prune=prune))
+            if not doubts:
+                return rows
+            if doubts.keys() <= frozen:  # only the stored intentions are certain to be safe
+                return self.stored
+            frozen |= doubts.keys() & self.kept.keys()
+            self.kept = doubts | self.kept
+
+    def unused_permissions(self, rows: Sequence[Row]) -> Iterator[tuple[Row, list[Mapping[str, Any]]]]:
+        """Yield each stored intention that stays among the ``rows``, with the permissions that no call has used."""
+        staying = {row.name: row.fields for row in rows}
+        stored = {row.id: row for row in self.stored if staying.get(row.name) == row.fields}
+        candidates = (item for item in self._current if item.id in stored)
+        unused = [(stored[row.id], at) for row, at in unused_permissions(self._seen, candidates, self.since)]
+        if not unused or self._is_older_agent or self._seen.get("Unchecked"):
+            return
+        doubts = self._doubts([Change(row, _without(row, positions)) for row, positions in unused])
+        for row, positions in unused:
+            if not doubts or not (_is_for(set(doubts), row) or _destination(row) == WILDCARD):
+                yield row, [row.fields["Permissions"][position] for position in positions]
+
+    def _learned(self) -> list[Row]:
+        learned = learned_intentions(self._seen, self._current, self.since, self.kept.keys())
+        return [intention_from_api(msgspec.to_builtins(item)) for item in learned]
+
+    @cached_property
+    def _is_older_agent(self) -> bool:
+        return CALLS_SINCE_HEADER not in self._api.mesh.simulate({}).headers
+
+    @cached_property
+    def _entry_jwts(self) -> dict[str, Any]:
+        return {row.name: row.fields["JWT"] for row in entry_jwts(self._api) if row.fields.get("JWT")}
+
+    def _doubts(self, changes: list[Change]) -> dict[str, str]:
+        """Return the destinations that may lose calls, each with the first reason."""
+        if not changes:
+            return {}
+        written = [Change(change.before, change.after and self._as_written(change.after)) for change in changes]
+        request = simulation_of(written, self._period_s) | {"IgnoreAudit": True}
+        doubts: dict[str, str] = {}
+        for effect in self._api.mesh.simulate(request).json():
+            if effect["Effect"] != "allowed" and not effect.get("Unchecked"):
+                caller = "" if effect["Source"] == WILDCARD else f"for {effect['Source']}, "
+                doubts.setdefault(effect["Destination"], caller + effect["Reason"])
+        return doubts
+
+    def _as_written(self, row: Row) -> Row:
+        """Add the entry's JWT, which an intention inherits when it is written."""
+        jwt = self._entry_jwts.get(row.name.partition(" => ")[2]) if allows(row) else None
+        return dataclasses.replace(row, fields={"JWT": jwt, **row.fields}) if jwt else row
+
+
+def _destination(row: Row) -> str:
+    return row.name.partition(" => ")[2].partition(":")[0]
+
+
+def _is_for(services: set[str], row: Row) -> bool:
+    return WILDCARD in services or _destination(row) in services
+
+
+def _without(row: Row, positions: Sequence[int]) -> Row:
+    permissions = [item for position, item in enumerate(row.fields["Permissions"]) if position not in positions]
+    if permissions:
+        return dataclasses.replace(row, fields={**row.fields, "Permissions": permissions})
+    return dataclasses.replace(row, fields={"Action": "deny"})

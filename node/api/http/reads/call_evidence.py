@@ -1,0 +1,117 @@
+"""Reads what a datacenter knows about the calls to some services, as far as the request's token may see it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from node.api.http.requests.context import Context
+from node.backend.protocol.call_rpcs import CallEvidence, GetCallEvidence, RememberedPair, ServiceEvidence
+from node.backend.protocol.declarations import call_operator
+from node.errors import Refused, Unsupported
+from node.observability.traffic.merge import time_text
+from node.observability.traffic.simulate import Gap
+from raftstate.acl import WRITE
+from raftstate.acl.rules import INTENTION
+
+LOST_CALLS_S = 3600.0
+"""For how long a prediction is in doubt after calls were lost."""
+
+
+async def call_evidence(
+    ctx: Context, services: Collection[str] | None, callers: Collection[str]
+) -> CallEvidence | None:
+    """Return the calls to some services, or to all, unfiltered and without paths. Raises NodeError.
+
+    The result is None if the server runs release 0.13.0.
+    """
+    request = GetCallEvidence(None if services is None else tuple(services), tuple(callers))
+    try:
+        return msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence)
+    except Unsupported:
+        return None
+
+
+async def evidence_of_older_servers(ctx: Context, services: Collection[str]) -> CallEvidence:
+    """Return the calls that the agents of release 0.13.0 remember. Earlier ones may be lost. Raises NodeError."""
+    rows = (await ctx.mesh.read())[1]["Pairs"]
+    pairs = [_remembered(row) for row in rows]
+    lost = ServiceEvidence(known_since=float("inf"))
+    return CallEvidence(
+        pairs,
+        [(row["Source"], row["Destination"]) for row in rows if row["Active"]],
+        dict.fromkeys((*services, *(pair.destination for pair in pairs)), lost),
+        {},
+    )
+
+
+def _remembered(row: Mapping[str, Any]) -> RememberedPair:
+    texts = (row[name] for name in ("LastCall", "LastRefusal", "LastAudited"))
+    called, refused, audited = (datetime.fromisoformat(text).timestamp() if text else 0.0 for text in texts)
+    return RememberedPair(row["Source"], row["Destination"], row["Protocol"], row["Calls"], called, refused, audited)
+
+
+async def calls_with_paths(
+    ctx: Context, origin: Context, services: Collection[str]
+) -> dict[str, list[RememberedPair]]:
+    """Return the calls to those services whose paths the token may see. Raises NodeError.
+
+    ``origin``: the request's own context, whose permissions also apply.
+    """
+    if services and ctx.may_read("operator", "") and origin.may_read("operator", ""):
+        with suppress(Unsupported):
+            if (found := await _paths(ctx, GetCallEvidence(tuple(services), paths=True))) is not None:
+                return found
+    calls: dict[str, list[RememberedPair]] = {}
+    for service in services:
+        if _may_write_intentions(ctx, service) and _may_write_intentions(origin, service):
+            with suppress(Unsupported):
+                found = await _paths(ctx, GetCallEvidence((service,), paths=True, as_owner=True))
+                calls |= {} if found is None else {service: found[service]}
+    return calls
+
+
+async def _paths(ctx: Context, request: GetCallEvidence) -> dict[str, list[RememberedPair]] | None:
+    try:
+        evidence = msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence)
+    except Refused as error:  # another datacenter checks the token itself
+        if error.http_status != 403:
+            raise
+        return None
+    calls: dict[str, list[RememberedPair]] = {service: [] for service in request.services or ()}
+    for pair in evidence.pairs:
+        if pair.destination in calls:
+            calls[pair.destination].append(pair)
+    return calls
+
+
+def _may_write_intentions(ctx: Context, service: str) -> bool:
+    return ctx.reader is None or ctx.reader.principal.authorizer.allows(INTENTION, service, WRITE)
+
+
+def gaps_of(name: str, service: ServiceEvidence, since: float, now: float) -> Iterator[Gap]:
+    """Yield the reasons why calls to a service since a Unix time may be unknown."""
+    if service.is_uncounted:
+        reason = "Envoy and native apps do not report the calls that they allow: with Envoy, try it in audit mode"
+        yield Gap(name, reason, hides_audited=False)
+    elif service.envoy_until > since:
+        reason = (
+            f"its proxy was Envoy until {time_text(service.envoy_until)}, which does not report the calls that it "
+            "allows: try the change in audit mode, or use a shorter -since"
+        )
+        yield Gap(name, reason, hides_audited=False)
+    if service.is_silent:
+        reason = "none of its hosts has reported recently: start their agents, or remove them with lictor force-leave"
+        yield Gap(name, reason)
+    if service.known_since == float("inf"):
+        yield Gap(name, "the servers run an older release, and do not remember calls: finish the upgrade")
+    elif service.known_since > max(since, now - LOST_CALLS_S):
+        reason = (
+            f"calls before {time_text(service.known_since)} are lost: wait until an hour after that, "
+            "or use a shorter -since"
+        )
+        yield Gap(name, reason)

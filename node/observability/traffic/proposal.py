@@ -1,0 +1,80 @@
+"""A proposed change of intentions and configuration entries, and the services whose calls it can affect. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from node.observability.traffic.decisions import OTHER_SERVICE, Entries, Rules
+from node.observability.traffic.egress import EGRESS_KINDS
+from node.observability.traffic.simulate import Evidence, Gap, Prediction
+from raftstate.model.rows.intention import WILDCARD, Intention
+from raftstate.model.values.name_case import name_key
+from raftstate.state.intention_tables import intention_key
+
+
+class Proposal:
+    """The stored intentions and entries, and those after a change."""
+
+    def __init__(
+        self, before: Sequence[Intention], after: Sequence[Intention], entries_before: Entries, entries_after: Entries
+    ) -> None:
+        self.before = before
+        self.after = after
+        self.entries_before = entries_before
+        self.entries_after = entries_after
+        keys = () if entries_before is entries_after else {*entries_before, *entries_after}
+        entries = [key for key in keys if entries_before.get(key) != entries_after.get(key)]
+        self.changes_egress = any(self._affects_egress(*key) for key in entries)
+        self._named = _changed_destinations(before, after)
+        self._named |= {name for kind, name in entries if kind == "service-defaults"}
+        self._named |= {WILDCARD for kind, _ in entries if kind == "proxy-defaults"}
+        self.services = None if WILDCARD in self._named else frozenset(self._named)
+        """The services whose callers may be affected; None for all."""
+
+    def _affects_egress(self, kind: str, name: str) -> bool:
+        if kind != "service-defaults":
+            return kind in EGRESS_KINDS
+        return any(
+            side.get((kind, name), {}).get("Destination") for side in (self.entries_before, self.entries_after)
+        )
+
+    def rules(
+        self, services: frozenset[str] | None, default_before: bool, default_after: bool
+    ) -> tuple[Rules, Rules]:
+        """Return the old and the new rules, with only the intentions that apply to the ``services``."""
+        before = Rules(_applying_to(services, self.before), default_before, self.entries_before)
+        after = Rules(_applying_to(services, self.after), default_after, self.entries_after)
+        return before, after
+
+    def may_narrow_anywhere(self) -> bool:
+        """Whether it could block a call in a datacenter of which nothing is known, not even the default."""
+        services = self.services or {OTHER_SERVICE, *self._named, *map(_destination, self.before)}
+        if self.services is None:
+            services |= {name for kind, name in self.entries_before if kind == "service-defaults"}
+        for default_allow in (False, True):
+            prediction = Prediction(*self.rules(self.services, default_allow, default_allow), Evidence())
+            if any(prediction.narrows(Gap(name, "")) for name in services):
+                return True
+        return self.changes_egress
+
+
+def _destination(row: Intention) -> str:
+    return row.destination_service or row.destination_name
+
+
+def _applying_to(services: frozenset[str] | None, rows: Sequence[Intention]) -> Sequence[Intention]:
+    if services is None:
+        return rows
+    keys = {WILDCARD, *map(name_key, services)}
+    return [row for row in rows if name_key(_destination(row)) in keys]
+
+
+def _changed_destinations(before: Sequence[Intention], after: Sequence[Intention]) -> set[str]:
+    kept = set(map(id, before)) & set(map(id, after))
+    old, new = ({_content(row) for row in rows if id(row) not in kept} for rows in (before, after))
+    return {content[0] for content in old ^ new}
+
+
+def _content(row: Intention) -> tuple[Any, ...]:
+    return _destination(row), intention_key(row), row.action, row.permissions, row.jwt, row.ports, row.port_action

@@ -1,0 +1,91 @@
+"""Patterns for recorded paths, such as ``/orders/{n}/items``, and the segments that are folded by their shape. Pure.
+
+A pattern is a normalized and escaped path in which a placeholder stands for each variable part. A real ``{`` is
+recorded as ``%7B``, so a path never looks like a pattern.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+from urllib.parse import unquote
+
+ANY = "{any}"
+"""The placeholder for values that have no common shape."""
+RANDOM_SHARE_MIN = 0.3
+"""A token has at least this share of digits and capitals. A long name has fewer."""
+
+
+class _Placeholder(NamedTuple):
+    shape: str
+    """A regex for the values that it stands for."""
+    wider: str = ""
+    """The regex of a learned permission, if that differs."""
+
+
+_ANY_UUID = "[0-9a-fA-F-]{36}"
+_PLACEHOLDERS = {
+    "{n}": _Placeholder("[0-9]+"),
+    "{uuid}": _Placeholder("[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", _ANY_UUID),
+    "{UUID}": _Placeholder("[0-9A-F]{8}-[0-9A-F]{4}-[0-9A-F]{4}-[0-9A-F]{4}-[0-9A-F]{12}", _ANY_UUID),
+    "{date}": _Placeholder("[0-9]{4}-[0-9]{2}-[0-9]{2}"),
+    "{token}": _Placeholder("[0-9A-Za-z_=-]{16,}"),
+    ANY: _Placeholder("[^/]+"),
+}
+_SHAPES = "|".join(f"(?P<{name[1:-1]}>{item.shape})" for name, item in _PLACEHOLDERS.items() if name != ANY)
+_SHAPED_SEGMENT = re.compile(rf"/(?:{_SHAPES})(?=(?:\.[a-z]{{2,5}}|:[A-Za-z]+)?(?:/|$))")
+_PLACEHOLDER = re.compile("(" + "|".join(map(re.escape, _PLACEHOLDERS)) + ")")
+_WITHOUT_WORDS = str.maketrans("", "", "abcdefghijklmnopqrstuvwxyz_-")
+_RPC = re.compile(r"(?:/[a-z][a-z0-9]*)?/(?:[\w.]+\.)?[A-Z]\w*/[A-Za-z]\w*|/\w+(?:\.\w+)+/[A-Za-z]\w*")
+"""gRPC and its relatives: ``/shop.Orders/Get``."""
+_HAS_OTHER_FORMS = re.compile(r";|/:|%(?:2F|5C|3B|7F|[01])", re.IGNORECASE)
+"""Permissions match such a path in several forms, or a class of a regex may not match one of its characters."""
+_SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
+
+
+def is_pattern(path: str) -> bool:
+    """Whether a recorded path has a placeholder."""
+    return "{" in path
+
+
+def may_fold(method: str, path: str) -> bool:
+    """Whether a request's segments may be replaced with placeholders. Those of a gRPC method never are."""
+    if not path.startswith("/") or _HAS_OTHER_FORMS.search(path):
+        return False
+    return method != "POST" or _RPC.fullmatch(path) is None
+
+
+def folded_by_shape(path: str) -> str:
+    """Replace the numbers, UUIDs, dates and tokens in a path."""
+    return _SHAPED_SEGMENT.sub(_placeholder_for, path)
+
+
+def _placeholder_for(segment: re.Match[str]) -> str:
+    if segment.lastgroup == "token" and not _is_random(segment["token"]):
+        return segment[0]
+    return f"/{{{segment.lastgroup}}}"
+
+
+def _is_random(text: str) -> bool:
+    rest = text.translate(_WITHOUT_WORDS)
+    return len(rest) >= RANDOM_SHARE_MIN * len(text) and not rest.isalpha()
+
+
+def exact_regex(pattern: str) -> str:
+    """Return a regex for just the decoded paths that a pattern stands for."""
+    parts = _PLACEHOLDER.split(pattern)
+    return "".join(_PLACEHOLDERS[part].shape if part in _PLACEHOLDERS else escaped(unquote(part)) for part in parts)
+
+
+def allowing_regex(pattern: str) -> str:
+    """Return the ``PathRegex`` that allows a pattern."""
+    regex = exact_regex(pattern)
+    for placeholder in _PLACEHOLDERS.values():
+        if placeholder.wider:
+            regex = regex.replace(placeholder.shape, placeholder.wider)
+    return regex
+
+
+def escaped(text: str) -> str:
+    """Return a regex that matches just this text."""
+    return _SPECIAL.sub(r"\\\g<0>", text)

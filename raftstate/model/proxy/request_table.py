@@ -1,0 +1,173 @@
+"""The recorded requests from one service to another, as sidecars, agents and servers keep them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from raftstate.model.proxy.path_folding import (
+    Fold,
+    Parts,
+    folded_at,
+    folded_positions,
+    folds_by_siblings,
+    folds_by_single_uses,
+    folds_by_width,
+    parts_of,
+    path_of,
+)
+from raftstate.model.proxy.path_patterns import ANY, folded_by_shape, is_pattern, may_fold
+from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
+
+ROWS_MAX = 512
+"""Folding cannot be undone, so the table has room for several calls of each operation."""
+ROWS_AFTER_FOLDING = ROWS_MAX * 3 // 4
+ROOM_MIN = ROWS_MAX // 16
+"""If folding frees fewer rows than this, weaker evidence is accepted."""
+SUMMARY_ROWS = 128
+"""A summary counts as full with more rows than an intention has permissions."""
+WIDE_VALUES_MIN = 48
+"""In a full table, a position with this many values is folded even if they recur."""
+VALUES_MIN = 3
+PATH_CHARS_MAX = 512
+METHOD_CHARS_MAX = 32
+
+Key = tuple[str, str]
+"""A method, and a path or pattern."""
+
+
+class RequestTable:
+    """When each request was last seen. A full table folds the positions that vary, and else records no details."""
+
+    def __init__(self) -> None:
+        self._rows: dict[Key, tuple[float, bool]] = {}
+        """The time of the last request, and whether it was the only one."""
+        self._folded: dict[int, dict[tuple[int, ...], None]] = {}
+        """By number of parts: the positions at which some row has `ANY`."""
+        self._is_stuck = False
+
+    def record(self, method: str, path: str, now: float) -> None:
+        """Add one request."""
+        key = self._key_of(method, path.replace("{", "%7B"))
+        self._rows[key] = now, key not in self._rows
+
+    def merge(self, requests: Iterable[ObservedRequest]) -> None:
+        """Add the rows of another table. Adding the same rows again changes nothing."""
+        for item in requests:
+            key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
+            is_new = key not in self._rows
+            self._put(key, item.last, item.once)
+            if is_new and ANY in key[1]:
+                self._apply([Fold(parts_of(*key), 1)])
+
+    def summarize(self) -> None:
+        """Fold every position that looks variable. Further calls may refute that, so do not add to the result."""
+        for find in (folds_by_single_uses, folds_by_siblings):
+            while folds := find(self._foldable()):
+                before = len(self._rows)
+                self._apply(folds)
+                if len(self._rows) == before:
+                    break
+        if len(self._rows) > SUMMARY_ROWS:
+            self._fold_down(folds_by_width(self._foldable(), WIDE_VALUES_MIN), SUMMARY_ROWS)
+
+    def requests(self) -> tuple[ObservedRequest, ...]:
+        """Return the rows."""
+        return tuple(_request(*key, *row) for key, row in self._rows.items())
+
+    def _key_of(self, method: str, path: str) -> Key:
+        """Return the row for a request, and make room if it is new."""
+        key = method, path
+        if key in self._rows:
+            return key
+        if not path or len(path) > PATH_CHARS_MAX or len(method) > METHOD_CHARS_MAX or "/" in method:
+            return UNRECORDED
+        if may_fold(method, path):
+            key = method, folded_by_shape(path)
+            if key in self._rows:
+                return key
+            if self._folded and (pattern := self._covering(key)) is not None:
+                return pattern
+        if len(self._rows) < ROWS_MAX:
+            return key
+        if self._is_stuck:
+            return UNRECORDED
+        self._make_room()
+        return self._key_of(method, path)
+
+    def _covering(self, key: Key) -> Key | None:
+        """Return another row whose pattern includes this one."""
+        parts = parts_of(*key)
+        for positions in self._folded.get(len(parts), ()):
+            pattern = key[0], path_of(folded_at(parts, positions))
+            if pattern != key and pattern in self._rows:
+                return pattern
+        return None
+
+    def _put(self, key: Key, last: float, once: bool) -> None:
+        if (old := self._rows.get(key)) is None:
+            self._rows[key] = last, once
+        else:
+            self._rows[key] = max(last, old[0]), once and old == (last, True)
+
+    def _foldable(self) -> dict[Parts, bool]:
+        return {parts_of(*key): once for key, (_, once) in self._rows.items() if may_fold(*key)}
+
+    def _make_room(self) -> None:
+        for folds in self._folds_by_evidence():
+            self._fold_down(folds, ROWS_AFTER_FOLDING)
+            if len(self._rows) <= ROWS_MAX - ROOM_MIN:
+                return
+        self._is_stuck = len(self._rows) >= ROWS_MAX
+
+    def _folds_by_evidence(self) -> Iterator[list[Fold]]:
+        yield folds_by_single_uses(self._foldable())
+        yield folds_by_width(self._foldable(), WIDE_VALUES_MIN)
+        yield folds_by_siblings(self._foldable())
+        yield folds_by_single_uses(self._foldable(), VALUES_MIN)
+        yield folds_by_width(self._foldable(), VALUES_MIN)
+
+    def _fold_down(self, folds: Iterable[Fold], rows_wanted: int) -> None:
+        """Apply only as many of the first ``folds`` as are needed."""
+        chosen = []
+        rows = len(self._rows)
+        for fold in folds:
+            if rows > rows_wanted:
+                chosen.append(fold)
+                rows -= fold.rows - 1
+        self._apply(chosen)
+
+    def _apply(self, folds: list[Fold]) -> None:
+        """Replace the rows that these patterns include."""
+        for pattern, _ in folds:
+            self._folded.setdefault(len(pattern), {})[folded_positions(pattern)] = None
+            self._rows.setdefault((pattern[0], path_of(pattern)), (0.0, False))
+        methods = {pattern[0] for pattern, _ in folds}
+        prefixes = tuple({path_of(pattern).partition("{")[0] for pattern, _ in folds})
+        for key in [key for key in self._rows if key[0] in methods and key[1].startswith(prefixes)]:
+            if may_fold(*key) and (covering := self._covering(key)) is not None:
+                self._put(covering, self._rows.pop(key)[0], False)
+
+
+def _request(method: str, path: str, last: float, once: bool) -> ObservedRequest:
+    if is_pattern(path):
+        return ObservedRequest(method, "", last, path, once)
+    return ObservedRequest(method, path, last, "", once)
+
+
+def merge_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:
+    """Merge the requests that several sidecars or workers recorded for one caller."""
+    return _table_of(parts).requests()
+
+
+def summarize_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:
+    """Like `merge_requests`, with every position folded that looks variable."""
+    table = _table_of(parts)
+    table.summarize()
+    return table.requests()
+
+
+def _table_of(parts: Iterable[Iterable[ObservedRequest]]) -> RequestTable:
+    table = RequestTable()
+    for part in parts:
+        table.merge(part)
+    return table
