@@ -18,6 +18,7 @@ from cli.commands.connect.xds_socket import reachable_xds_socket
 from node.host.host_socket import socket_address
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, running, typed
+from tests.support.nodes.set_up_hosts import set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import accepts_writes, agent, holds
@@ -93,6 +94,24 @@ def test_envoy_uses_the_socket_and_keeps_its_health_checks(tmp_path: Path, folde
             assert b"health_checks" in dump
             assert agent_address(json.loads(dump)["configs"][0]["bootstrap"])["pipe"]["path"].endswith("/api.xds")
         assert "socket_address" in agent_address(json.loads(typed(api.address, envoy, "-bootstrap")))
+
+
+def test_envoy_uses_the_host_socket_after_setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    need_envoy()
+    admin, public = free_ports(2)
+    with set_up_hosts(tmp_path, "server-1", "web-1") as (server, host):
+        server.set_up_server()
+        server.shell("lictor join-token create -name pool -services web >join.token")
+        host.join(server.home / "join.token")
+        assert (host.directory / "agent.sock.xds").stat().st_mode & 0o777 == 0o600
+        service = {"Name": "web", "Port": 8, "Connect": {"SidecarService": {"Port": public}}}
+        host.api(host.token("service/web")).put("/v1/agent/service/register", service)
+        monkeypatch.setenv("LICTOR_DATA_DIR", str(host.directory))
+        log = tmp_path / "envoy.log"
+        with running(*LICTOR, "connect", "envoy", "-sidecar-for=web", f"-admin-port={admin}", log=log):
+            wait_until(lambda: "is ready" in log.read_text(), explain=log.read_text)
+            bootstrap = json.loads(get(admin, "/config_dump"))["configs"][0]["bootstrap"]
+            assert agent_address(bootstrap)["pipe"]["path"].endswith("/agent.sock.xds")
 
 
 def test_a_socket_from_before_a_rollback_is_not_used(tmp_path: Path) -> None:
