@@ -25,7 +25,6 @@ EXAMPLE_COUNTS = {
     "tasks/fault-injection.md": 2,
     "tasks/intentions.md": 2,
     "tasks/jwt.md": 2,
-    "tasks/live-traffic.md": 1,
     "tasks/load-balancing.md": 2,
     "tasks/rate-limiting.md": 2,
     "tasks/traffic-mirroring.md": 1,
