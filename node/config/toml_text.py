@@ -8,9 +8,19 @@ import tomllib
 from collections.abc import Mapping
 from typing import Any
 
-from node.config.input.bounds import TOO_DEEP, TOO_LARGE, bounds_problem
+from node.config.input.bounds import DEPTH_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
 
 _BARE = re.compile("[A-Za-z0-9_-]+")
+_TOKEN = re.compile(
+    r'"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}'
+    r"|'''(?:[^']|'(?!''))*+'{0,5}"
+    r'|"(?:[^"\\\n]|\\.)*+"?'
+    r"|'[^'\n]*+'?"
+    r"|#[^\n]*+"
+    r"|[.,=\n]",
+    re.DOTALL,
+)
+"""A string, a comment, a dot, or what separates keys and values. A string may be unclosed."""
 
 
 class BadToml(ValueError):
@@ -19,6 +29,8 @@ class BadToml(ValueError):
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Return the tables of a text. Raises :class:`BadToml`."""
+    if _has_deep_key(text):
+        raise BadToml(TOO_DEEP)
     try:
         tables = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -30,6 +42,18 @@ def parse_toml(text: str) -> dict[str, Any]:
     if problem := bounds_problem(tables):
         raise BadToml(problem)
     return tables
+
+
+def _has_deep_key(text: str) -> bool:
+    """Whether a dotted key has too many parts. The parser's memory grows with the square of their number."""
+    dots = 0
+    for token in _TOKEN.finditer(text):
+        if token[0] in (",", "=", "\n"):
+            dots = 0
+        dots += token[0] == "."
+        if dots > DEPTH_MAX:
+            return True
+    return False
 
 
 def toml_of(tables: Mapping[str, Mapping[str, Any]]) -> str:

@@ -27,6 +27,8 @@ LICTOR_RECORD = 76
 """The type of Lictor's records. Consul numbers its own record types from 0, and displays unknown types by number."""
 RECORD_BYTES = 256 * 1024
 META_BYTES_MAX = 1 << 20
+BESIDE_STATE_BYTES_MAX = 4 * META_BYTES_MAX
+"""All of an archive that is not the state: headers, the other files, padding, and whatever follows its end."""
 _GZIP = b"\x1f\x8b"
 _BLOCK = 512
 _READ_BYTES = 1 << 20
@@ -184,12 +186,19 @@ class _Archive:
         self._sums: dict[str, Any] = {_META: hashlib.sha256(), _STATE: hashlib.sha256()}
         self._records = _Records(damaged)
         self._ended = False
+        self._beside_state_bytes = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         self._buffer += data
+        self._beside_state_bytes += len(data)
+        yield from self._read_buffer()
+        if self._beside_state_bytes > BESIDE_STATE_BYTES_MAX:
+            raise self._damaged("it is neither a snapshot nor an archive of one")
+
+    def _read_buffer(self) -> Iterator[bytes]:
         while self._buffer and not self._ended:
             if self._remaining:
-                part = bytes(self._buffer[: self._remaining])
+                part = bytes(self._buffer[: min(self._remaining, _READ_BYTES)])
                 del self._buffer[: len(part)]
                 self._remaining -= len(part)
                 yield from self._add_member(part)
@@ -224,6 +233,7 @@ class _Archive:
         if self._name in self._texts:
             self._texts[self._name] += part
         elif self._name == _STATE:
+            self._beside_state_bytes -= len(part)
             yield from self._records.feed(part)
 
     def finish(self) -> None:
@@ -242,14 +252,19 @@ class _Records:
 
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
-        self._values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=64 << 20)
+        self._values = msgpack.Unpacker(raw=True, max_buffer_size=4 * _READ_BYTES, max_array_len=0, max_map_len=0)
         self._has_header, self._has_type = False, False
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         try:
             self._values.feed(data)
             while True:
-                if self._has_header and not self._has_type:
+                if not self._has_header:
+                    if self._values.tell() > META_BYTES_MAX:
+                        raise self._damaged("the state has no header")
+                    self._values.skip()
+                    self._has_header = True
+                if not self._has_type:
                     if not (type_ := self._values.read_bytes(1)):
                         return
                     if type_[0] != LICTOR_RECORD:
@@ -259,12 +274,10 @@ class _Records:
                         )
                     self._has_type = True
                 value = self._values.unpack()
-                if self._has_header:
-                    if not isinstance(value, bytes):
-                        raise self._damaged("a record of the state is not bytes")
-                    self._has_type = False
-                    yield value
-                self._has_header = True
+                if not isinstance(value, bytes) or not value:
+                    raise self._damaged("a record of the state is not bytes")
+                self._has_type = False
+                yield value
         except msgpack.OutOfData:
             return
         except (ValueError, msgpack.UnpackException) as error:

@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from cli.commands.apply.yaml_aliases import AliasBudget, TooRepetitive
 from cli.errors import UsageError
 from cli.terminal.input.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
 from node.api.desired_state.rows import SECTIONS
@@ -70,6 +71,8 @@ def _yaml_documents(text: str, name: str) -> list[Any]:
 
     try:
         documents = [document for document in yaml.load_all(text, _loader()) if document is not None]
+    except TooRepetitive as error:
+        raise InvalidFile(name, f"cannot be read: {error}") from None
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise InvalidFile(name, f"is not YAML: {' '.join(str(error).split())}") from None
     if problem := next(filter(None, map(bounds_problem, documents)), ""):
@@ -84,6 +87,16 @@ def _loader() -> Any:
 
     class Loader(yaml.SafeLoader):  # type: ignore[misc]  # the package has no types
         yaml_implicit_resolvers: dict[str, Any] = {}
+
+        def __init__(self, text: str) -> None:
+            super().__init__(text)
+            self._aliases = AliasBudget(len(text))
+
+        def get_event(self) -> Any:
+            event = super().get_event()
+            if isinstance(event, yaml.AliasEvent) and event.anchor in self.anchors:
+                self._aliases.spend(self.anchors[event.anchor])
+            return event
 
         def construct_mapping(self, node: Any, deep: bool = False) -> Any:
             seen = set()

@@ -20,6 +20,7 @@ from __future__ import annotations
 import json
 import types
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
@@ -111,16 +112,25 @@ class BadJson(ValueError):
         self.problem = problem
 
 
-def loads(data: bytes, kind: type[T], *, optional: bool = False) -> T:
+def loads(
+    data: bytes, kind: type[T], *, optional: bool = False, check_length: Callable[[int], None] | None = None
+) -> T:
     """Decode a JSON text into ``kind`` (a struct, or a container of structs). Raises :class:`BadJson`.
 
     Unless ``optional`` is set, an empty text is an error, because it would reset the target of the write. The same
     applies to ``null`` for a struct. For a list, ``null`` means an empty list, as in Go.
+
+    ``check_length`` gets the length of a list before its items are converted, and may raise an error.
     """
+    if check_length is not None:
+        with suppress(ValueError, RecursionError):  # `decode_json` explains the error, or knows the encoding
+            check_length(len(msgspec.json.decode(data, type=list[msgspec.Raw])))
     try:
         value, may_need_strip = decode_json(data)
     except BadText as error:
         raise BadJson(str(error)) from error
+    if check_length is not None and isinstance(value, list):
+        check_length(len(value))
     if value is None:
         if not optional and not (data.strip() and get_origin(kind) in (list, tuple)):
             raise BadJson(f"the body is {'null' if data.strip() else 'empty'}")

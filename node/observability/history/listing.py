@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +21,8 @@ from node.observability.history.streams import SERIES, has_only_keys
 CHANGES_SHOWN = 20
 VALUE_BYTES_MAX = 4 * 1024 * 1024
 """The limits for one entry, and for the values of a whole listing."""
+SEARCH_S_MAX = 10.0
+"""Few searches run at a time, and one that finds little reads the whole history."""
 
 
 async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -> Entries:
@@ -34,7 +37,8 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
     needles = [query.operation.encode()] if query.operation else needles_of(query.selector)
     listing = _Listing(viewer, query)
     before = (query.before, 0) if query.before else h.END
-    async for _, record in scan(recorder, before=before, needles=needles, wants=wants):
+    deadline = time.monotonic() + SEARCH_S_MAX
+    async for _, record in scan(recorder, before=before, needles=needles, wants=wants, deadline=deadline):
         if query.operation not in ("", record.operation):
             continue
         if query.since <= seconds_of(record.time) <= until:

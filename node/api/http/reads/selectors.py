@@ -6,7 +6,7 @@ An expression with an unknown field would never match, and its empty result woul
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import cache, partial
+from functools import cache
 from time import perf_counter
 from types import NoneType, UnionType
 from typing import Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
@@ -14,7 +14,9 @@ from typing import Any, Literal, NotRequired, Union, get_args, get_origin, get_t
 from msgspec import Struct, to_builtins
 
 from node.backend.fairness.scheduler import pause
+from raftstate.entries.entry_limits import REGEX_INSTRUCTIONS_MAX
 from raftstate.model.values.filter import BadFilter, Branch, Comparison, compile_in_steps
+from raftstate.model.values.regex import compile_regex
 
 RowFilter = Callable[[Any], Awaitable[bool]]
 
@@ -24,8 +26,9 @@ EXPRESSION_CHARS_MAX = 64 * 1024
 """Generated filters, such as Dapr's, have a comparison for each service."""
 FILTERS_MAX = 256
 CACHED_CHARS_MAX = 1024 * 1024
-_FILTERS: dict[tuple[str, Any, bool], RowFilter] = {}
-"""The most recently compiled filters."""
+CACHED_INSTRUCTIONS_MAX = 2 * REGEX_INSTRUCTIONS_MAX
+_FILTERS: dict[tuple[str, Any, bool], tuple[RowFilter, int]] = {}
+"""The most recently compiled filters, each with the instructions of its regular expressions."""
 _field_types = cache(get_type_hints)
 
 _BOOLEANS = frozenset({"true", "false", "1", "0", "t", "f"})
@@ -41,9 +44,21 @@ async def row_filter(expression: str, row: Any, *, any_element: bool = False) ->
     Raises BadFilter unless each comparison fits the type.
     """
     if known := _FILTERS.get((expression, row, any_element)):
-        return known
+        return known[0]
     first = None
-    validate = partial(_validate, row=row, any_element=any_element)
+    instructions = 0
+
+    def validate(comparison: Comparison) -> Any:
+        nonlocal instructions
+        zero = _validate(comparison, row, any_element=any_element)
+        instructions += _instructions(comparison)
+        if instructions > REGEX_INSTRUCTIONS_MAX:
+            raise BadFilter(
+                f"filter has regular expressions of more than {REGEX_INSTRUCTIONS_MAX:,} instructions: "
+                "use fewer of them, or smaller repetitions"
+            )
+        return zero
+
     for step in compile_in_steps(expression, validate, length_max=EXPRESSION_CHARS_MAX, any_element=any_element):
         first = step
         await pause()
@@ -60,10 +75,25 @@ async def row_filter(expression: str, row: Any, *, any_element: bool = False) ->
                 pause_at = perf_counter() + PAUSE_EVERY_S
         return bool(outcome)
 
-    _FILTERS[expression, row, any_element] = matches
-    while len(_FILTERS) > FILTERS_MAX or sum(len(text) for text, *_ in _FILTERS) > CACHED_CHARS_MAX:
+    _FILTERS[expression, row, any_element] = matches, instructions
+    while _is_cache_full():
         del _FILTERS[next(iter(_FILTERS))]
     return matches
+
+
+def _instructions(comparison: Comparison) -> int:
+    if comparison.operator != "matches":
+        return 0
+    try:
+        return int(compile_regex(comparison.text).programsize)  # RE2 keeps it for the filter
+    except ValueError:
+        return 0  # the filter reports it
+
+
+def _is_cache_full() -> bool:
+    chars = sum(len(text) for text, *_ in _FILTERS)
+    instructions = sum(size for _, size in _FILTERS.values())
+    return len(_FILTERS) > FILTERS_MAX or chars > CACHED_CHARS_MAX or instructions > CACHED_INSTRUCTIONS_MAX
 
 
 async def matching(items: Sequence[Any], matches: RowFilter | None) -> Sequence[Any]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import io
 import json
 import tarfile
-from collections.abc import Iterator
+import tracemalloc
+from collections.abc import Callable, Iterator
 
 import msgpack
 import pytest
@@ -89,3 +91,30 @@ def _packed(**files: bytes) -> bytes:
 def test_a_file_that_is_not_a_lictor_snapshot_is_reported(saved: bytes, text: str) -> None:
     with pytest.raises(SnapshotDamaged, match=text):
         _read(saved)
+
+
+_HEADER = msgpack.packb({"LastIndex": 7})
+_ZEROS = bytes(16 << 20)
+
+
+@pytest.mark.parametrize(
+    "pack",
+    [
+        lambda: gzip.compress(_ZEROS, 1),
+        lambda: gzip.compress(gzip.decompress(_archive(_snapshot())) + _ZEROS, 1),
+        lambda: gzip.compress(gzip.decompress(_packed(meta_json=bytes(1 << 19)))[: 512 + (1 << 19)] * 32, 1),
+        lambda: _packed(state_bin=b"\xdd\x01\x00\x00\x00" + _ZEROS),
+        lambda: _packed(state_bin=_HEADER + b"L\xdd\x01\x00\x00\x00" + _ZEROS),
+        lambda: _packed(state_bin=_HEADER + b"L\xc6\x02\x00\x00\x00" + _ZEROS),
+    ],
+    ids=["zeros", "after the end", "repeated files", "a long header", "a long list", "a long record"],
+)
+def test_a_small_file_that_unpacks_to_a_large_one_is_refused_early(pack: Callable[[], bytes]) -> None:
+    saved = pack()
+    tracemalloc.start()
+    try:
+        with pytest.raises(SnapshotDamaged):
+            _read(saved)
+        assert tracemalloc.get_traced_memory()[1] < 12 << 20
+    finally:
+        tracemalloc.stop()

@@ -235,6 +235,13 @@ async def test_pages_and_a_search(server):
         assert len((await list_history(server.recorder, EVERYTHING, replace(query, author=author))).entries) == count
 
 
+async def test_a_search_ends_at_its_deadline(server, monkeypatch):
+    server.write(c.KVSet("password", b"hunter2"))
+    monkeypatch.setattr("node.observability.history.listing.SEARCH_S_MAX", -1)
+    with pytest.raises(Refused, match="takes too long: name an object"):
+        await server.listing(viewer=viewer(""))
+
+
 async def test_old_values_need_write_permission_after_opting_in(server):
     reader, writer = (viewer(f'key_prefix "" {{ policy = "{access}" }}') for access in ("read", "write"))
     server.write(c.KVSet("password", b"hunter2"))

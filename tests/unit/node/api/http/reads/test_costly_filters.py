@@ -55,3 +55,18 @@ async def test_no_iteration_runs_many_comparisons(
             assert used_ms - before_ms < 15
         assert read.result()[0] == 200
         assert used_ms >= 60
+
+
+async def test_the_expressions_of_a_filter_share_one_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    def expression(pattern: str, count: int) -> str:
+        return " or ".join(f"Node matches `{pattern}{number}`" for number in range(count))
+
+    monkeypatch.setattr(selectors, "REGEX_INSTRUCTIONS_MAX", 20_000)
+    monkeypatch.setattr(selectors, "CACHED_INSTRUCTIONS_MAX", 20_000)
+    monkeypatch.setattr(selectors, "_FILTERS", {})
+    with pytest.raises(filters.BadFilter, match="more than 20,000 instructions"):
+        await selectors.row_filter(expression("a{1000}", 512), Node)
+    for letter in "ab":
+        matches = await selectors.row_filter(expression(letter + "{1000}", 15), Node)
+        assert await matches(Node(letter * 1000 + "7", ""))
+    assert len(selectors._FILTERS) == 1
