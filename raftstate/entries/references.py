@@ -16,6 +16,8 @@ from raftstate.model.rows.jwt import JwtRequirement, provider_names
 EntryKey = tuple[str, str]
 """(kind, name)"""
 REFERENCED_KINDS = frozenset((*CERTIFICATE_KINDS, JWT_PROVIDER.name))
+KINDS_WITH_REFERENCES = (API_GATEWAY.name, HTTP_ROUTE.name)
+"""Those for which `references_of_entry` yields anything."""
 
 
 def references_of_entry(kind: str, entry: Mapping[str, Any]) -> Iterator[EntryKey]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from raftstate.entries.references import (
+    KINDS_WITH_REFERENCES,
     REFERENCED_KINDS,
     EntryKey,
     providers_of,
@@ -45,9 +46,10 @@ def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
 
 def _references(store: Store) -> Iterator[tuple[EntryKey, str]]:
     """Yield each referenced entry with the name of what refers to it."""
-    for row in store.config_entries.rows.values():
+    by_kind = store.config_entries.by_kind
+    for row in (row for kind in KINDS_WITH_REFERENCES for row in by_kind.get(kind, {}).values()):
         yield from ((key, f"{row.kind} {row.name!r}") for key in references_of_entry(row.kind, row.entry))
-    for item in store.intentions.rows.values():
+    for item in (item for rows in store.intentions.needing_http.values() for item in rows.values()):
         yield from ((key, f"intention {intentions.describe(item)}") for key in references_of_intention(item))
     for service in store.of(entry_jwt.EntryJwts).rows:
         user = f"{service_intentions.KIND} {service!r}"

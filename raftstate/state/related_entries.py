@@ -17,7 +17,9 @@ from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.model.rows.intention import WILDCARD
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.model.values.name_case import name_key
+from raftstate.state.levels import has_default
 from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntries, ConfigEntry
 from raftstate.state.store import Store
@@ -91,4 +93,5 @@ def related(store: Store, changed: list[tuple[str, str]], services: list[str]) -
         for name in names
         for row in intentions.get(name, {}).values()
     }
-    return store.result({"Entries": entries, "HttpIntentions": destinations}, ("config-all",), ("intentions",))
+    value = {"Entries": entries, "HttpIntentions": destinations, "IgnoresCase": has_default(store, NAMES_IGNORE_CASE)}
+    return store.result(value, ("config-all",), ("intentions",))

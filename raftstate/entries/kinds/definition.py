@@ -62,7 +62,8 @@ class Kind(msgspec.Struct, frozen=True):
 
     def references(self, entry: Entry) -> Iterator[str]:
         """Yield the services that an entry routes to, in any cluster."""
-        return (name for path in self.destination_fields for _, name in _service_names(entry, "", *path.split(".")))
+        paths = (path.split(".") for path in self.destination_fields)
+        return (name for path in paths if path[0] in entry for _, name in _service_names(entry, "", *path))
 
     def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
         """Yield (field path, service name) for each service that an entry routes to, unless it names a cluster."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import Any
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
@@ -17,6 +18,7 @@ from node.server.backend.admission import require_within_limits
 from node.server.backend.key_admission import require_loadable_cas
 from node.tasks import VALIDATION
 from raftstate.entries import INTENTIONS, BadEntry
+from raftstate.entries.references import REFERENCED_KINDS
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.state import commands as c
@@ -27,6 +29,8 @@ from raftstate.state.refusal import Refused
 from raftstate.state.scratch import scratch_store
 from raftstate.state.step import Step
 
+SINGLE_READS_MAX = 16
+
 
 async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
     """Raise the error that writing the batch would raise, ignoring check-and-set conflicts.
@@ -36,17 +40,16 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     if (needed := await VALIDATION.run(required_level, command)).level:
         await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
     command = await with_sealed_keys(ctx.backend, command)
+    changes = [change.command for change in command.changes]
     store = await VALIDATION.run(
         partial(scratch_store, ignores_case=await has_default(ctx.unfiltered, NAMES_IGNORE_CASE)),
         ctx.datacenter,
         (await ctx.unfiltered.query("config.list", {})).value,
-        (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention]),
-        (await ctx.unfiltered.query("config.list", {"kind": INTENTIONS})).value,
+        *await _affected_intentions(ctx, changes),
         policies,
     )
     if (replication := await replication_status(ctx.unfiltered)) is not None and replication["State"] != PRIMARY:
         is_global_write(store, command)  # rejects a mix of global and local changes
-    changes = [change.command for change in command.changes]
     try:
         await VALIDATION.run(require_within_limits, store, command)
         for change in changes:
@@ -57,3 +60,43 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
         await VALIDATION.run(batch, Step(store, store.index + 1, ""), unconditional)
     except (Refused, BadEntry) as error:
         raise BadRequest(str(error)) from error
+
+
+async def _affected_intentions(ctx: Context, changes: list[Any]) -> tuple[list[Intention], list[dict[str, Any]]]:
+    """Return at least the intentions on which the changes depend, and their entries."""
+    rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
+    services = _destinations(changes, rows)
+    if services is None or len(services) > SINGLE_READS_MAX:
+        return rows, (await ctx.unfiltered.query("config.list", {"kind": INTENTIONS})).value
+    found = [
+        (await ctx.unfiltered.query("config.get", {"kind": INTENTIONS, "name": name})).value for name in services
+    ]
+    return [row for row in rows if _service_of(row) in services], list(filter(None, found))
+
+
+def _destinations(changes: list[Any], stored: list[Intention]) -> set[str] | None:
+    """Return the services whose intentions matter to the changes; None if any may."""
+    services = set()
+    ids = set()
+    for change in changes:
+        match change:
+            case c.UpsertIntention(intention=row):
+                services.add(_service_of(row))
+                ids.add(row.id)
+            case c.DeleteIntention(id=id) if id:
+                ids.add(id)
+            case c.DeleteIntention():
+                return None
+            case c.DeleteConfigEntry(kind=kind) if kind in REFERENCED_KINDS:
+                return None
+            case c.SetConfigEntry(kind=kind, name=name) | c.DeleteConfigEntry(kind=kind, name=name) if (
+                kind == INTENTIONS
+            ):
+                services.add(name)
+            case c.SetEntryJwt(service=name):
+                services.add(name)
+    return services | {_service_of(row) for row in stored if row.id in ids}
+
+
+def _service_of(row: Intention) -> str:
+    return row.destination_service or row.destination_name.partition(":")[0]

@@ -49,8 +49,7 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
     if not any(map(_can_violate, changes)):
         return
     changes = tuple([await _resolved(ctx, change) for change in changes])
-    entries, l7_services = await _related(ctx, changes)
-    ignores_case = await has_default(ctx.unfiltered, NAMES_IGNORE_CASE)
+    entries, l7_services, ignores_case = await _related(ctx, changes)
     if new := new_violations(changes, entries, l7_services, ignores_case=ignores_case):
         raise BadRequest(min(new))
 
@@ -72,15 +71,16 @@ def related_parameters(changes: Iterable[Any]) -> dict[str, Any]:
     return {"changed": sorted(changed), "services": sorted(services)}
 
 
-async def _related(ctx: Context, changes: Iterable[Any]) -> tuple[Entries, dict[str, str]]:
-    """Return at least the entries and the L7 intentions that are related to the changes."""
+async def _related(ctx: Context, changes: Iterable[Any]) -> tuple[Entries, dict[str, str], bool]:
+    """Return at least the related entries and L7 intentions, and whether case is ignored."""
     if not ctx.is_remote:  # another datacenter does not reveal which entries refer to which
         with suppress(Unsupported):  # up to 0.13.0
             related = (await ctx.unfiltered.query("config.related", related_parameters(changes))).value
-            return _by_key(related["Entries"]), related["HttpIntentions"]
+            return _by_key(related["Entries"]), related["HttpIntentions"], related["IgnoresCase"]
     stored = (await ctx.unfiltered.query("config.list", {})).value
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
-    return _by_key(stored), {row.id: _destination(row) for row in rows if needs_http(row)}
+    l7_services = {row.id: _destination(row) for row in rows if needs_http(row)}
+    return _by_key(stored), l7_services, await has_default(ctx.unfiltered, NAMES_IGNORE_CASE)
 
 
 def _by_key(entries: Iterable[Mapping[str, Any]]) -> Entries:

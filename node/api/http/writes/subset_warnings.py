@@ -14,6 +14,7 @@ from raftstate.state.commands import SetConfigEntry
 
 Entries = dict[str, Mapping[str, Any]]
 """The entries of one kind, by name."""
+SINGLE_READS_MAX = 16
 
 
 async def subset_warnings(ctx: Context, commands: Sequence[Any]) -> list[str]:
@@ -24,7 +25,7 @@ async def subset_warnings(ctx: Context, commands: Sequence[Any]) -> list[str]:
     if resolvers:
         warnings += _behind_gateways(resolvers, await _stored(ctx, KIND_TERMINATING_GATEWAY) | gateways)
     if gateways:
-        warnings += _behind_gateways(await _stored(ctx, SERVICE_RESOLVER.name), gateways)
+        warnings += _behind_gateways(await _linked_resolvers(ctx, gateways), gateways)
     return list(dict.fromkeys(warnings))
 
 
@@ -35,6 +36,16 @@ def _written(commands: Sequence[Any], kind: str) -> Entries:
 async def _stored(ctx: Context, kind: str) -> Entries:
     result = await ctx.backend.query("config.list", {"kind": kind}, mode="stale")
     return {entry["Name"]: entry for entry in result.value}
+
+
+async def _linked_resolvers(ctx: Context, gateways: Entries) -> Entries:
+    """Return at least the resolvers of these gateways' services."""
+    names = {item.get("Name", "") for entry in gateways.values() for item in entry.get("Services") or ()}
+    if len(names) > SINGLE_READS_MAX:
+        return await _stored(ctx, SERVICE_RESOLVER.name)
+    wanted = [{"kind": SERVICE_RESOLVER.name, "name": name} for name in names]
+    found = [(await ctx.backend.query("config.get", params, mode="stale")).value for params in wanted]
+    return {entry["Name"]: entry for entry in found if entry is not None}
 
 
 def _filters(resolver: Mapping[str, Any]) -> dict[str, str]:
