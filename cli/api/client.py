@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Any, Unpack
 
 from cli.api.connection import (
@@ -21,6 +23,7 @@ from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import note
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
 from node.api.client.client import DEFAULT_WAIT_S, UNREACHABLE_ADVICE, ApiClient, ClientOptions
+from node.api.client.idle_connections import IdleConnections
 from node.api.client.response import FILTERED_HEADER, RESTRICTED_HEADER, Response
 from node.api.client.tls_settings import TlsSettings
 
@@ -89,6 +92,12 @@ class Api(ApiClient):
             basic_auth=basic_auth(),
             prints_json=args.boolean("json"),
         )
+
+    @contextmanager
+    def one_connection(self) -> Iterator[Api]:
+        """Yield a copy that sends its requests over one connection, for as long as the agent keeps that open."""
+        with closing(IdleConnections(for_writes=True)) as idle:
+            yield self.copy_with(idle=idle)
 
     def report_filtered(self, response: Response[Any], *, is_empty: bool) -> None:
         """Print a note if ACLs filtered the response.

@@ -180,6 +180,14 @@ def _write(
     step.touched.add(("kv", key))
 
 
+def several(store: Store, keys: list[str]) -> ReadResult:
+    """The entries of those keys that exist."""
+    results = [get(store, key) for key in dict.fromkeys(keys)]
+    entries = [result.value for result in results if result.value is not None]
+    watch = tuple(key for result in results for key in result.watch)
+    return ReadResult(max((result.index for result in results), default=1), entries, watch)
+
+
 def get(store: Store, key: str) -> ReadResult:
     """One entry, or None."""
     fence_read(store, key)

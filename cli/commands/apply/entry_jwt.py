@@ -28,6 +28,15 @@ from raftstate.model.rows.intention import WILDCARD
 
 Jwts = Mapping[str, Any]
 """Requirements by service; None where the entry has none."""
+FEW_DESTINATIONS_MAX = 16
+
+
+def few_destinations(desired: DesiredState, *, prune: bool) -> list[str]:
+    """Return the services whose intentions the files can change; none if it is better to read those of all."""
+    destinations = {row.name.partition(" => ")[2] for row in desired.rows if row.kind == INTENTION}
+    destinations.update(desired.fully_listed, desired.entry_jwts, desired.entry_metas)
+    services = {destination.partition(":")[0] for destination in destinations}
+    return [] if prune or len(services) > FEW_DESTINATIONS_MAX else sorted(services)
 
 
 def entry_jwts(api: Api) -> list[Row]:
@@ -35,9 +44,11 @@ def entry_jwts(api: Api) -> list[Row]:
     return _entry_rows(api, cache(partial(_owns_fields, api)))
 
 
-def _entry_rows(api: Api, owns_fields: Callable[[], bool]) -> list[Row]:
+def _entry_rows(api: Api, owns_fields: Callable[[], bool], services: Iterable[str] = ()) -> list[Row]:
+    """Without ``services``, return the rows of all. As in a list, an entry that the token may not read is absent."""
+    found = [api.config.entry(INTENTIONS, name).find(absent=(403, 404)) for name in services]
     rows = []
-    for entry in api.config.entries(INTENTIONS).rows():
+    for entry in filter(None, found) if found else api.config.entries(INTENTIONS).rows():
         meta = entry["Meta"] if entry.get("Meta") and owns_fields() else None
         rows.append(entry_jwt_row(entry["Name"], entry.get("JWT"), meta))
     return [row for row in rows if row.fields]
@@ -51,7 +62,9 @@ def _owns_fields(api: Api) -> bool:
 def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
     """Like `plan`, but including the changes of the entries' own fields."""
     owns_fields = cache(partial(_owns_fields, api))
-    before = {row.name: row for row in _entry_rows(api, owns_fields)} if INTENTION in desired.kinds else {}
+    before = {}
+    if INTENTION in desired.kinds:
+        before = {row.name: row for row in _entry_rows(api, owns_fields, few_destinations(desired, prune=prune))}
     metas = _resulting_metas(desired, before.values(), prune=prune and not desired.empty_files)
     if any(metas.values()) and not owns_fields():
         metas = {}

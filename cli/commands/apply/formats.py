@@ -24,6 +24,7 @@ FILE_BYTES_MAX = 512 << 20
 """An export holds the whole key/value store, so it can be far larger than other input."""
 _YAML_LINE = re.compile(r"""^(?:---|- |["']?[\w ]+["']?\s*:(?:\s|$))""")
 _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
+_to_json = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def read_documents(path: str) -> list[dict[str, Any]]:
@@ -178,27 +179,26 @@ def _hcl_sections(document: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _hcl(value: Any, indent: str) -> str:
+    if isinstance(value, str) and not value.endswith("\n"):
+        return _to_json(value)
     inner = indent + "  "
     if isinstance(value, Mapping):
-        names = [name if _PLAIN_NAME.fullmatch(name) else json.dumps(name, ensure_ascii=False) for name in value]
+        names = [name if _PLAIN_NAME.fullmatch(name) else _to_json(name) for name in value]
         lines = (
             f"{inner}{name} = {_hcl(element, inner)}\n" for name, element in zip(names, value.values(), strict=True)
         )
         return f"{{\n{''.join(lines)}{indent}}}" if value else "{}"
     if isinstance(value, list | tuple):
         # Strings in lists are always quoted, because no comma may follow a heredoc's end marker.
-        items = [
-            json.dumps(element, ensure_ascii=False) if isinstance(element, str) else _hcl(element, inner)
-            for element in value
-        ]
+        items = [_to_json(element) if isinstance(element, str) else _hcl(element, inner) for element in value]
         if not any(isinstance(element, Mapping) for element in value):
             return f"[{', '.join(items)}]"
         return "[\n" + "".join(f"{inner}{item},\n" for item in items) + f"{indent}]"
     if isinstance(value, float):
         return _decimal(value)
-    if isinstance(value, str) and value.endswith("\n") and not _has_control_chars(value):
+    if isinstance(value, str) and not _has_control_chars(value):
         delimiter = next(
             delimiter for delimiter in ("EOT", *(f"EOT{n}" for n in range(len(value)))) if delimiter not in value
         )
         return f"<<{delimiter}\n{value}{delimiter}"
-    return json.dumps(value, ensure_ascii=False)
+    return _to_json(value)

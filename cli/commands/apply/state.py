@@ -5,13 +5,15 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from cli.api.client import Api
-from cli.commands.apply.entry_jwt import entry_jwts
-from cli.errors import Rejected, UserFacingError
+from cli.commands.apply.entry_jwt import entry_jwts, few_destinations
+from cli.errors import NoAgent, Rejected, UserFacingError
 from cli.terminal.output import note
+from node.api.client.subjects.catalog import TXN_BYTES_MAX, TXN_KEYS_MAX
 from node.api.desired_state.durations import warn_missing_units
 from node.api.desired_state.plan import folder_of
 from node.api.desired_state.rows import (
@@ -32,12 +34,14 @@ from raftstate.entries import INTENTIONS, stored_kinds
 from raftstate.entries.key_material import sanitized, without_private_keys
 from raftstate.model.reason_codes import UNKNOWN_KIND
 
+FIRST_READ_KEYS = 8
+
 
 def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
     """Return the rows in the cluster that applying the files may change."""
     rows: list[Row] = []
     if INTENTION in desired.kinds:
-        rows += intentions(api)
+        rows += intentions(api, few_destinations(desired, prune=prune))
     if desired.kinds & set(stored_kinds()):
         rows += entries(api)
     if POLICY in desired.kinds:
@@ -45,11 +49,11 @@ def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
     if ROLE in desired.kinds:
         rows += roles(api)
     if KEY in desired.kinds:
-        names = {row.name for row in desired.rows if row.kind == KEY}
+        sizes = {row.name: _value_size(row) for row in desired.rows if row.kind == KEY}
         if prune:
-            for folder in {folder_of(name) for name in names}:
-                names.update(name for name in _names_in(api, folder) if not name.endswith("/"))
-        rows += keys(api, sorted(names))
+            for folder in {folder_of(name) for name in sizes}:
+                sizes |= {name: 0 for name in _names_in(api, folder) if not name.endswith("/") and name not in sizes}
+        rows += keys(api, sizes)
     return list(map(without_pasted_keys, rows))
 
 
@@ -63,7 +67,7 @@ class StoredRows:
     def has(self, row: Row) -> bool:
         """Return whether the cluster has exactly this row."""
         if row.kind not in self._kinds:
-            reader = {INTENTION: intentions, INTENTIONS: entry_jwts, POLICY: policies, ROLE: roles}.get(row.kind)
+            reader = _READERS.get(row.kind)
             try:
                 rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
             except UserFacingError:
@@ -72,9 +76,10 @@ class StoredRows:
         return self._kinds[row.kind].get(row.name) == row
 
 
-def intentions(api: Api) -> Iterator[Row]:
-    """Yield the intentions by destination and source."""
-    rows = map(intention_from_api, api.intentions.all().rows())
+def intentions(api: Api, services: Collection[str] = ()) -> Iterator[Row]:
+    """Yield the intentions by destination and source. With ``services``, those to others may be omitted."""
+    read = api.intentions.to_services(services) if services else api.intentions.all()
+    rows = map(intention_from_api, read.rows())
     yield from sorted(rows, key=lambda row: row.name.split(" => ")[::-1])
 
 
@@ -93,8 +98,10 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
             return
         raise
     for entry in stored_entries:
-        warn_missing_units(kind, entry)
-        yield entry_from_api(entry)
+        row = entry_from_api(entry)
+        if any(value != entry[name] for name, value in row.fields.items()):  # a duration has got its unit
+            warn_missing_units(kind, entry)
+        yield row
 
 
 def policies(api: Api, names: Collection[str] | None = None) -> Iterator[Row]:
@@ -109,8 +116,40 @@ def roles(api: Api) -> Iterator[Row]:
     yield from map(role_from_api, api.acl.roles.all().rows())
 
 
-def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
-    """Yield the named keys, skipping those that do not exist."""
+def keys(api: Api, sizes: Mapping[str, int]) -> Iterator[Row]:
+    """Yield keys in order, skipping those that do not exist. ``sizes`` has the expected size of each value.
+
+    The stored values may be larger, so the transactions begin small, and follow the sizes that they find.
+    """
+    pending = deque(sorted(sizes))
+    count_max = FIRST_READ_KEYS
+    while pending:
+        names = [pending.popleft()]
+        size = sizes[names[0]]
+        while pending and len(names) < count_max and size + sizes[pending[0]] <= TXN_BYTES_MAX:
+            size += sizes[pending[0]]
+            names.append(pending.popleft())
+        rows = list(_some_keys(api, names))
+        yield from rows
+        fitting = TXN_BYTES_MAX * len(names) // (1 + sum(map(_value_size, rows)))
+        count_max = min(TXN_KEYS_MAX, 4 * count_max, max(fitting, 1))
+
+
+def _value_size(key: Row) -> int:
+    return len(key.name) + len(key.fields.get("Base64") or key.fields.get("Value", ""))
+
+
+def _some_keys(api: Api, names: list[str]) -> Iterator[Row]:
+    if len(names) > 1:
+        try:
+            outcome: Any = api.catalog.read_keys(names)
+            return (key_from_api(item["KV"]) for item in outcome["Results"] if item["KV"]["ModifyIndex"])
+        except (Rejected, NoAgent):
+            pass  # a proxy may allow only GET; otherwise the read of the key in question tells why
+    return _each_key(api, names)
+
+
+def _each_key(api: Api, names: Iterable[str]) -> Iterator[Row]:
     for name in names:
         prefix = _addressable_prefix(name)
         rows = api.kv.entries(prefix, recurse=prefix != name, verbatim=True).find()
@@ -153,12 +192,18 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
 
 def without_pasted_keys(row: Row) -> Row:
     """Remove the private keys that an agent before 0.4.0 returns in an entry or intention, and warn about them."""
-    if row.kind not in (INTENTION, *stored_kinds()) or without_private_keys(row.fields) == row.fields:
+    if row.kind in (KEY, POLICY, ROLE, INTENTIONS) or without_private_keys(row.fields) == row.fields:
         return row
     note(f"Warning: {row.kind} {row.name!r} contains a private key, which is omitted here. Replace that key")
     return dataclasses.replace(row, fields=sanitized(row.kind, row.fields))
 
 
+_READERS: dict[str, Callable[[Api], Iterable[Row]]] = {
+    INTENTION: intentions,
+    INTENTIONS: entry_jwts,
+    POLICY: policies,
+    ROLE: roles,
+}
 EXPORTED: dict[str, Callable[[Api], Iterator[Row]]] = {
     "intentions": lambda api: itertools.chain(intentions(api), entry_jwts(api)),
     "config": entries,

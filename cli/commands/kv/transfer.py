@@ -1,23 +1,26 @@
-"""``lictor kv export`` and ``lictor kv import``. Both hold one value at a time in memory."""
+"""``lictor kv export`` and ``lictor kv import``. Both hold one large value, or a few small ones, in memory."""
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
+from itertools import chain
 from typing import IO, TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.api.undo_hint import undoable
 from cli.commands.kv.values import decode_base64
-from cli.errors import CliError, UsageError
+from cli.errors import CliError, NoAgent, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args
 from cli.terminal.input.files import lower_keys, source_name
 from cli.terminal.input.json_list import NotAList, NoText, list_items, text_blocks
 from cli.terminal.output import echo, json_for_stdout, one_line
+from node.api.client.subjects.catalog import TXN_BYTES_MAX, TXN_KEYS_MAX
 from node.config.input.json_text import BadText
 from raftstate.model.values.input_warnings import warn
 
@@ -60,18 +63,81 @@ def _print_rows(rows: Iterable[KVEntry]) -> None:
 
 def import_keys(args: Args) -> None:
     """Write the keys of an export."""
-    prefix = args.text("prefix")
     last_line = ""  # it follows the hint
     with tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES_MAX) as checked:
         _store(_warning_of_duplicates(_entries(args.positional[0])), checked)  # so that all are checked first
-        with undoable(args, Api.of(args), is_series=True) as api:
-            while header := checked.readline():
-                key, flags, size = json.loads(header)
+        with Api.of(args).one_connection() as reader, undoable(args, reader, is_series=True) as api:
+            try:
+                for key in _write(api, _batches(_stored(checked, args.text("prefix")))):
+                    echo(last_line, end="")
+                    last_line = f"Imported: {one_line(key)}\n"
+            except (UserFacingError, KeyboardInterrupt):
                 echo(last_line, end="")
-                target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
-                api.kv.put(target, checked.read(size), {"flags": str(flags)})
-                last_line = f"Imported: {one_line(target)}\n"
+                raise
     echo(last_line, end="")
+
+
+def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    batch: list[Entry] = []
+    batch_size = 0
+    for key, flags, value in entries:
+        size = len(key) + len(value)
+        if batch and (len(batch) == TXN_KEYS_MAX or batch_size + size > TXN_BYTES_MAX):
+            yield batch
+            batch = []
+            batch_size = 0
+        batch.append((key, flags, value))
+        batch_size += size
+    if batch:
+        yield batch
+
+
+def _write(api: Api, batches: Iterable[list[Entry]]) -> Iterator[str]:
+    """Yield each key once it is written. Undo needs all request IDs in turn, so that of a refusal is used again."""
+    ids = api.request_ids
+    for batch in batches:
+        id = next(ids)
+        api.request_ids = iter([id])
+        if len(batch) > 1 and _write_together(api, batch):
+            yield from (key for key, _, _ in batch)
+            continue
+        api.request_ids = chain([id], ids)
+        for key, flags, value in batch:
+            api.kv.put(key, value, {"flags": str(flags)})
+            yield key
+
+
+def _write_together(api: Api, batch: list[Entry]) -> bool:
+    """Write keys in a transaction. Return False if it was refused as a whole, for example for its size."""
+    operations = [
+        {"KV": {"Verb": "set", "Key": key.lstrip("/"), "Flags": flags, "Value": base64.b64encode(value).decode()}}
+        for key, flags, value in batch
+    ]
+    try:
+        api.catalog.transact(operations)
+    except NoAgent:  # a reverse proxy may be in the way
+        return False
+    except Rejected as error:
+        if error.status != 409:
+            return False
+        raise _failed_operation(error, batch) from None
+    return True
+
+
+def _failed_operation(error: Rejected, batch: list[Entry]) -> Rejected:
+    try:
+        first = json.loads(str(error))["Errors"][0]
+        key, _, _ = batch[first["OpIndex"]]
+        return Rejected(f"cannot import {one_line(key)}: {first['What']}. Only the listed keys were written", 409)
+    except (ValueError, LookupError, TypeError):
+        return error
+
+
+def _stored(file: IO[bytes], prefix: str) -> Iterator[Entry]:
+    while header := file.readline():
+        key, flags, size = json.loads(header)
+        target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
+        yield target, flags, file.read(size)
 
 
 def _store(entries: Iterable[Entry], file: IO[bytes]) -> None:

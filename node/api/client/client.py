@@ -146,7 +146,7 @@ class ApiClient(Subjects):
         self.connect = connect
         """If set, it replaces connecting to the address."""
         self.idle = idle
-        """If set, reads reuse connections. A write never does: its outcome would be unknown if that was stale."""
+        """If set, requests reuse connections."""
         self.request_ids: Iterator[str] = iter(_new_request_id, "")
         """The IDs of its writes. A copy has its own."""
 
@@ -405,16 +405,19 @@ class ApiClient(Subjects):
             raise self._connect_error(error) from None
 
     def _send_on_idle(self, request: Request, timeout_s: float, on_connect: OnConnect) -> ResponseStream | None:
-        """Return None if the request needs a new connection. Raises TimeoutError."""
-        sock = self.idle.take(self.address) if self.idle is not None and request.method == "GET" else None
+        """Return None if the request needs a new connection. Raises OSError if it may have been received."""
+        if self.idle is None:
+            return None
+        is_read = request.method == "GET"
+        sock = self.idle.take(self.address) if is_read else self.idle.take_for_write(self.address)
         if sock is None:
             return None
         try:
             sock.settimeout(timeout_s)
             return self._send_on(sock, request, on_connect)
-        except TimeoutError:
-            raise
-        except OSError:
+        except OSError as error:
+            if isinstance(error, TimeoutError) or not is_read:
+                raise
             return None  # the agent has closed it
 
     def _send_on(self, sock: socket.socket, request: Request, on_connect: OnConnect) -> ResponseStream:

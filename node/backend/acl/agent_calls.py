@@ -166,6 +166,9 @@ class RpcAuthorizer:
             return None
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))], principal)
+        elif name == "kv.several":
+            permissions = [Permission("key", READ, str(key)) for key in params.get("keys") or [""]]
+            await self._require(node, token, permissions, principal)
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             if self._key_list_policy and (permission := list_permission(name, params)):
                 await self._require(node, token, [permission], principal)

@@ -151,6 +151,7 @@ QUERIES: dict[str, QuerySpec] = {
     ),
     "kv.get": QuerySpec(rules.KEY, KVEntry | None, per_token=True),
     "kv.list": QuerySpec(rules.KEYS, list[KVEntry], _keyed_by("key"), per_token=True),
+    "kv.several": QuerySpec(rules.KEYS, list[KVEntry], per_token=True),
     "kv.keys": QuerySpec(rules.KEYS, per_token=True, after_filtering=("separator",)),
     "kv.locked": QuerySpec(rules.KEYS, per_token=True),
     "session.info": QuerySpec(_SESSIONS, is_urgent=True),

@@ -13,6 +13,8 @@ from raftstate.model.values.durations import parse_duration_s
 
 _STRINGS_IN_GO = {"service-router": ("Routes",), "service-resolver": ("ConnectTimeout", "RequestTimeout")}
 """By kind, the top-level fields whose durations Consul's Go client decodes from strings."""
+_DURATION = type_info_of(Duration)
+_FIELD_TYPES: dict[type, dict[str, shape.Type]] = {}
 
 
 def map_durations(kind: str, entry: Mapping[str, Any], replace: Callable[[Duration], Any]) -> dict[str, Any]:
@@ -30,16 +32,24 @@ def with_go_durations(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     return converted | {key: entry[key] for key in _STRINGS_IN_GO.get(kind, ()) if key in entry}
 
 
+def _field_types(struct: shape.StructType) -> dict[str, shape.Type]:
+    if struct.cls not in _FIELD_TYPES:
+        _FIELD_TYPES[struct.cls] = {field.encode_name: field.type for field in struct.fields}
+    return _FIELD_TYPES[struct.cls]
+
+
 def _replace(value: Any, type_info: shape.Type, replace: Callable[[Duration], Any]) -> Any:
-    if type_info == type_info_of(Duration):
+    if type_info == _DURATION:
         return replace(value) if type(value) in (str, int, float) else value
     match type_info, value:
         case shape.UnionType(), _:
             for member in type_info.types:
                 value = _replace(value, member, replace)
         case shape.StructType(), Mapping():
-            fields = {field.encode_name: field.type for field in type_info.fields}
-            return {key: _replace(value[key], fields.get(key, shape.AnyType()), replace) for key in value}
+            fields = _field_types(type_info)
+            return {
+                key: _replace(item, fields[key], replace) if key in fields else item for key, item in value.items()
+            }
         case shape.DictType(), Mapping():
             return {key: _replace(item, type_info.value_type, replace) for key, item in value.items()}
         case shape.VarTupleType(), list():

@@ -22,6 +22,10 @@ SERVICES_PATH = "/v1/catalog/services"
 REGISTER_PATH = "/v1/catalog/register"
 DEREGISTER_PATH = "/v1/catalog/deregister"
 TXN_PATH = "/v1/txn"
+TXN_KEYS_MAX = 64
+"""Consul accepts no more operations in a transaction."""
+TXN_BYTES_MAX = 128 * 1024
+"""How much a command puts into one transaction. More would hold up the leader."""
 
 
 class Catalog(Subject):
@@ -71,6 +75,10 @@ class Catalog(Subject):
     def transact(self, operations: Sequence[Body]) -> None:
         """Apply all operations on the catalog and on keys, or none. A conflict is rejected with 409."""
         self._sender.put(TXN_PATH, operations)
+
+    def read_keys(self, keys: Sequence[str]) -> object:
+        """Read keys in one transaction. In its ``Results``, one that does not exist has the ``ModifyIndex`` 0."""
+        return self._call("PUT", TXN_PATH, [{"KV": {"Verb": "get-or-empty", "Key": key}} for key in keys])
 
     def coordinates(self) -> Read[list[NodeCoord]]:
         """The nodes' coordinates."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from node.api.client.subject import Body, Read, Subject, quote
@@ -20,6 +21,10 @@ class Intentions(Subject):
     def all(self) -> Read[list[IntentionRow]]:
         """All intentions."""
         return self._read(INTENTIONS_PATH)
+
+    def to_services(self, services: Iterable[str]) -> Read[list[IntentionRow]]:
+        """At least the intentions to these services and their instances. Older releases return all."""
+        return self._read(INTENTIONS_PATH, [("destination", name) for name in services])
 
     def by_id(self, id: str) -> Read[IntentionRow]:
         """One intention."""

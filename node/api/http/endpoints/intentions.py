@@ -199,9 +199,14 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
 
 @routes.add("GET", "/v1/connect/intentions", response=list[IntentionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All intentions, highest precedence first."""
+    """All intentions, highest precedence first. Each ``?destination=`` selects a service and its instances."""
     result = await read(ctx, request, "intentions.list")
-    return await rows_response(ctx, request, result, Intention, intention_row, IntentionRow)
+    services = frozenset(request.query.getall("destination", ()))
+
+    def is_selected(row: Intention) -> bool:
+        return not services or (row.destination_service or row.destination_name) in services
+
+    return await rows_response(ctx, request, result, Intention, intention_row, IntentionRow, keep=is_selected)
 
 
 @routes.add("POST", "/v1/connect/intentions", body=IntentionBody, response=Created)

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from node.api.http.endpoints.kv import check_writable, decoded_value
 from node.api.http.endpoints.registrations import CheckBody, NodeBody, ServiceBody
-from node.api.http.endpoints.txn_trees import read_trees
+from node.api.http.endpoints.txn_trees import only_gets_keys, read_keys, read_trees
 from node.api.http.reads.lists import StreamedList
 from node.api.http.requests.context import BODY, FAILURE_REASON, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError
@@ -154,19 +154,17 @@ class Operation(Wire, frozen=True):
 @routes.add("PUT", "/v1/txn", body=tuple[Operation, ...], response=TxnResponse, statuses=(200, 409))
 async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply operations atomically. Returns 200, or 409 with the errors of the failed operations."""
-    body = await body_as(ctx, request, tuple[Operation, ...])
-    if len(body) > commands.TXN_OPERATIONS_MAX:
-        raise HttpError(
-            413, f"Transaction contains too many operations ({len(body)} > {commands.TXN_OPERATIONS_MAX})"
-        )
+    body = await body_as(ctx, request, tuple[Operation, ...], check_length=_require_few)
     ops = tuple(_command(number, operation, ctx) for number, operation in enumerate(body))
     command = commands.Txn(ops)
     outcome: dict[str, Any]
-    if (applied := await write_if_permitted(ctx, request, command)) is not None:
+    is_query = only_gets_keys(ops)
+    read = read_keys if is_query else read_trees
+    if not is_query and (applied := await write_if_permitted(ctx, request, command)) is not None:
         outcome = visible_outcome(request, applied.unwrap())
     elif denials := await denied_operations(ctx, request, ops):
         outcome = {"Results": None, "Errors": denials}
-    elif (paged := await read_trees(ctx, ops)) is None:
+    elif (paged := await read(ctx, ops)) is None:
         outcome = visible_outcome(request, await write(ctx, request, command))
     elif paged.errors:
         outcome = {"Results": None, "Errors": paged.errors}
@@ -182,6 +180,13 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
         outcome |= _READ_FIELDS
         headers = _READ_HEADERS
     return json_response(outcome, status=409 if outcome["Errors"] else 200, headers=headers)
+
+
+def _require_few(operations: int) -> None:
+    if operations > commands.TXN_OPERATIONS_MAX:
+        raise HttpError(
+            413, f"Transaction contains too many operations ({operations} > {commands.TXN_OPERATIONS_MAX})"
+        )
 
 
 def _trees_response(pages: list[Page]) -> StreamedList:

@@ -1,4 +1,7 @@
-"""Serves a transaction that only reads keys and large trees as queries, because the log cannot be sliced."""
+"""Serves a transaction that only reads keys and large trees as queries.
+
+The log cannot be sliced, and every server would remember the values as the outcome of a request.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from node.backend.acl.commands import reads_tree
 from node.backend.fairness.pages import Page, PagedRows
 from node.backend.fairness.scheduler import pause
 from node.backend.interface import QueryResult
+from node.errors import Unsupported
 from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import TxnKV, TxnOp
 from raftstate.state.txn import KEY_READS, ConditionFailed, read_key
@@ -22,6 +26,24 @@ class PagedOutcome(NamedTuple):
 
     pages: list[Page]
     errors: list[dict[str, Any]]
+
+
+def only_gets_keys(ops: Sequence[TxnOp]) -> bool:
+    """Whether a transaction only fetches single keys."""
+    return bool(ops) and all(isinstance(op, TxnKV) and op.verb in ("get", "get-or-empty") for op in ops)
+
+
+async def read_keys(ctx: Context, ops: Sequence[TxnOp]) -> PagedOutcome | None:
+    """Like `read_trees`, for a transaction that `only_gets_keys`."""
+    if ctx.is_remote:
+        return None
+    reads = [op for op in ops if isinstance(op, TxnKV)]
+    try:
+        result = await ctx.backend.query("kv.several", {"keys": [op.key for op in reads]}, mode="consistent")
+    except Unsupported:  # up to 0.13.0
+        return None
+    entries = {entry.key: entry for entry in result.decode(list[KVEntry])}
+    return _outcome(reads, {op: result.with_value(entries.get(op.key), filtered=False) for op in reads})
 
 
 async def read_trees(ctx: Context, ops: Sequence[TxnOp]) -> PagedOutcome | None:

@@ -253,11 +253,29 @@ def test_keys_are_exported_and_imported(capsys: pytest.CaptureFixture[str], tmp_
         assert json.loads(exported)[0] == {"key": "a/b c", "flags": 42, "value": value}
         (tmp_path / "keys.json").write_text(exported)
         assert run(fake, "kv", "import", "-prefix", "new/", f"@{tmp_path}/keys.json") == 0
-        assert [request[1] for request in fake.requests[1:]] == [
-            "/v1/kv/new/a/b%20c?flags=42",
-            "/v1/kv/new/a/dir/?flags=0",
+        assert [request[1] for request in fake.requests[1:]] == ["/v1/txn"]
+        assert json.loads(fake.bodies[1]) == [
+            {"KV": {"Verb": "set", "Key": "new/a/b c", "Flags": 42, "Value": value}},
+            {"KV": {"Verb": "set", "Key": "new/a/dir/", "Flags": 0, "Value": ""}},
         ]
-        assert fake.bodies[1:] == [b"\x00\xff", b""]
+
+
+def test_an_import_writes_single_keys_if_a_transaction_is_too_large(capsys: pytest.CaptureFixture[str]) -> None:
+    data = json.dumps([{"key": key, "value": "eA=="} for key in ("a b", "c", "d")])
+    replies = {1: (413, b"too large"), 4: (413, b"Value is too large")}
+    with agent(lambda n, path: replies.get(n, (200, b"true"))) as fake:
+        assert run(fake, "kv", "import", data) == 1
+    assert [path for _, path, _ in fake.requests[:3]] == ["/v1/txn", "/v1/kv/a%20b?flags=0", "/v1/kv/c?flags=0"]
+    assert [id.rpartition(":")[2] for _, _, id in fake.requests] == ["1", "1", "2", "3"]
+    assert capsys.readouterr().out == "Imported: a b\nImported: c\n"
+
+
+def test_an_import_sizes_its_transactions_by_bytes() -> None:
+    large = base64.b64encode(bytes(60_000)).decode()
+    data = json.dumps([{"key": f"k{number}", "value": large if number < 6 else ""} for number in range(100)])
+    with agent(lambda n, path: (200, b"{}")) as fake:
+        assert run(fake, "kv", "import", data) == 0
+    assert [len(json.loads(body)) for body in fake.bodies] == [2, 2, 64, 32]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 import socket
 import threading
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -68,3 +69,16 @@ def test_a_connection_is_not_reused_after_a_long_pause(monkeypatch):
         api.get("/v1/kv/")
         api.get("/v1/kv/")
     assert requests == [(0, "GET"), (1, "GET")]
+
+
+@pytest.mark.parametrize(
+    ("is_closed", "idle_s", "is_reused"), [(False, 0, True), (True, 0, False), (False, 1, False)]
+)
+def test_a_command_writes_only_on_a_fresh_open_connection(is_closed, idle_s, is_reused, monkeypatch):
+    ours, theirs = socket.socketpair()
+    monkeypatch.setattr(idle_connections, "time", SimpleNamespace(monotonic=iter([0, idle_s, idle_s]).__next__))
+    with ours, theirs, closing(IdleConnections(for_writes=True)) as idle:
+        idle.keep("agent", ours)
+        if is_closed:
+            theirs.close()
+        assert (idle.take_for_write("agent") is ours) == is_reused
