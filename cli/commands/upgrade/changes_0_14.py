@@ -53,4 +53,6 @@ NOTES: tuple[str, ...] = (
     "A sidecar that cannot renew its certificate while others can makes no new calls on its open sessions.",
     "lictor import needs -overwrite for the objects that were changed in Lictor since the last import.",
     "A command that lictor connect runs is killed if its sidecar dies.",
+    "A search of the history ends after 10 s. YAML aliases and the regular expressions of a filter have limits.",
+    "kv import writes up to 64 keys at once, so a refused key also stops the others of its transaction.",
 )
