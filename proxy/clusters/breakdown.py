@@ -9,7 +9,7 @@ from typing import Final
 
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
-from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
+from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, DENIED, NAMES_MAX, OTHERS, BreakdownRow
 
 SUBSETS_MAX: Final = 1024
 """More than a resolver can define."""
@@ -46,14 +46,16 @@ class BreakdownCounters:
     def __init__(self) -> None:
         self._services: dict[str, _ServiceTables] = {}
 
-    def add(self, target: Balancer, instance: str, route: str, outcome: int, bucket: int) -> None:
-        """Count an attempt. The last two arguments are as in `RouteCounters.add`."""
+    def add(
+        self, target: Balancer, instance: str, route: str, outcome: int, bucket: int, is_denied: bool = False
+    ) -> None:
+        """Count an attempt. ``outcome`` and ``bucket`` are as in `RouteCounters.add`."""
         tables = self._services.get(target.service)
         if tables is None:
             if not target.service:
                 return
             tables = self._services[target.service] = _ServiceTables()
-        tables.subsets.add(target.subset, outcome, bucket)
+        tables.subsets.add(DENIED if is_denied and target.subset else target.subset, outcome, bucket)
         tables.instances.add(instance, outcome, bucket)
         tables.routes.add(route, outcome, bucket)
 

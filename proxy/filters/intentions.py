@@ -39,7 +39,7 @@ class IntentionsFilter(Filter):
             if decision.key_wait is not None:
                 return pause_for_keys(decision.key_wait, partial(self.on_request, exchange))
             if decision.jwt_reply is not None:
-                return decision.jwt_reply
+                return decision.jwt_reply.marked_as_denial(self._service)
             if decision.ambiguous:
                 return LocalReply(400, BAD_REQUEST, request.rejection)
             return self._denial(exchange)
@@ -72,7 +72,7 @@ class IntentionsFilter(Filter):
         """Return the denial, which names both services but does not reveal the rule."""
         source = exchange.client.identity.name
         message = f"destination {self._service!r} denies this request from source {source!r}"
-        return LocalReply(403, INTENTION_DENIED, message)
+        return LocalReply(403, INTENTION_DENIED, message).marked_as_denial(self._service)
 
 
 def _forwarded_target(target: bytes, request: Request, decision: Decision) -> bytes:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from typing import Final
+from urllib.parse import quote
 
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 
@@ -91,7 +92,15 @@ ENVOY_OVERLOADED: Final = headers_of([(b"x-envoy-overloaded", b"true")])
 APP_DOWN_HEADER: Final = "x-lictor-app-down"
 """Tells a calling Envoy that a response is one of `APP_FAILURES`, and not the application's own."""
 _APP_IS_DOWN: Final = headers_of([(APP_DOWN_HEADER.encode(), b"true")])
+DENIED_BY_HEADER: Final = b"x-lictor-denied-by"
+"""Tells a caller that a response is the intentions' denial. It names the service, because an app may relay the denial
+of its own call, which is then that app's response."""
 _JSON: Final = headers_of([(b"content-type", b"application/json")])
+
+
+def denied_by(service: str) -> bytes:
+    """Return the value of `DENIED_BY_HEADER`."""
+    return quote(service, errors="replace").encode()
 
 
 class LocalReply:
@@ -124,6 +133,14 @@ class LocalReply:
         if self.reason not in APP_FAILURES:
             return self
         return LocalReply(self.status, self.reason, self.message, self.headers.plus(_APP_IS_DOWN), self.body)
+
+    def marked_as_denial(self, service: str) -> LocalReply:
+        """Return the reply with `DENIED_BY_HEADER`."""
+        headers = self.headers.plus(headers_of([(DENIED_BY_HEADER, denied_by(service))]))
+        marked = LocalReply(self.status, self.reason, self.message, headers, self.body)
+        marked.entry = self.entry
+        marked.refusal_kind = self.refusal_kind
+        return marked
 
     def content(self) -> tuple[Headers, bytes]:
         """Return the response's headers, except for its length, and its body."""

@@ -31,6 +31,7 @@ from proxy.message.local_reply import (
     UPSTREAM_FAILED,
     UPSTREAM_TIMEOUT,
     LocalReply,
+    denied_by,
 )
 from proxy.mux import frames
 from proxy.router.route import InstancePicker, PlanRoute, unavailable_kind
@@ -108,6 +109,8 @@ class Attempts:
         self._closed = False
         self._last_counted = 0
         """The number of the last attempt that is in the cluster's breakdown."""
+        self._last_denied = 0
+        """The number of the last attempt that the intentions have denied."""
         self._breaker: CircuitBreaker = router.limits_of(route)
         self._breaker.in_flight += 1
 
@@ -254,6 +257,11 @@ class Attempts:
         if self.instance is not None:
             self.instance.stats.end_silence()
 
+    def note_denial(self, header: bytes) -> None:
+        """Take the `DENIED_BY_HEADER` of a response; empty if it has none."""
+        if header and self.instance is not None and header == denied_by(self.instance.key.service):
+            self._last_denied = self.number
+
     def grpc_response_began(self) -> None:
         """Report the latency of a gRPC call, whose outcome is known only at its end."""
         self._record_latency(monotonic())
@@ -323,6 +331,7 @@ class Attempts:
             self._cluster.report_unreachable(instance, str(refusal))
             self._count(ERROR, monotonic())
         elif refusal.code == frames.DENIED:
+            self._last_denied = self.number
             return LocalReply(
                 403, INTENTION_DENIED, f"destination {instance.key.service!r} denies calls from this service"
             )
@@ -425,7 +434,8 @@ class Attempts:
             self._last_counted = self.number
             label = self._route.label if self._route is not None else ""
             bucket = bucket_of(ended - self._started)
-            self._cluster.breakdown.add(instance.owner, instance.name, label, outcome, bucket)
+            is_denied = self._last_denied == self.number
+            self._cluster.breakdown.add(instance.owner, instance.name, label, outcome, bucket, is_denied)
 
     # Cleanup
 

@@ -14,10 +14,11 @@ from proxy.http.client import Client
 from proxy.http.errors import DiscardedResponse
 from proxy.http.exchange import Exchange
 from proxy.http.h1.downstream import Http1Connection
+from proxy.http.h1.head import Http1Response
 from proxy.http.h1.parser import Message
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.manager import ConnectionManager
-from proxy.message.local_reply import BAD_REQUEST, LocalReply
+from proxy.message.local_reply import BAD_REQUEST, DENIED_BY_HEADER, LocalReply
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Data
 from proxy.router.attempts import REPLAY_BYTES, Attempts
@@ -169,12 +170,14 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
             self._advance()
 
-    def _should_discard(self, status: int) -> bool:
+    def _should_discard(self, head: Http1Response) -> bool:
         attempts = self._attempts
         if attempts is None:
             return False
         attempts.response_began()
-        return attempts.should_retry_status(status, b"", replayable=self._replay is not None)
+        if 400 <= head.status < 500:
+            attempts.note_denial(head.headers.first(DENIED_BY_HEADER) or b"")
+        return attempts.should_retry_status(head.status, b"", replayable=self._replay is not None)
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         if server is self._server and self._attempts is not None:

@@ -20,7 +20,7 @@ from proxy.http.h2.errors import StreamError
 from proxy.http.h2.exchange import ReplayBuffer, StreamExchange, Upstream
 from proxy.http.h2.fields import FieldList
 from proxy.http.manager import ConnectionManager
-from proxy.message.local_reply import ABORTED, APP, RESPONSE_INTERRUPTED, LocalReply
+from proxy.message.local_reply import ABORTED, APP, DENIED_BY_HEADER, RESPONSE_INTERRUPTED, LocalReply
 from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
@@ -166,6 +166,8 @@ class RoutedHttp2Connection(Http2Connection):
         attempts = exchange.attempts
         if status >= 200 and attempts is not None:
             grpc_status = message.grpc_status if end else b""
+            if 400 <= status < 500 or grpc_status:
+                attempts.note_denial(message.value(DENIED_BY_HEADER))
             if attempts.should_retry_status(status, grpc_status, replayable=exchange.can_be_resent):
                 self._release_server(exchange, ErrorCodes.CANCEL)
                 self._continue(exchange, attempts, None)

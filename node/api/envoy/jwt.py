@@ -169,18 +169,24 @@ def _metadata_is(path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
     return in_metadata(FILTER, path, value)
 
 
-def unauthorized_replies() -> list[EnvoyConfig]:
-    """Return the local reply mappers that turn a denial for a missing or invalid JWT into a 401 (RFC 6750, 3)."""
-    return [_unauthorized(MISSING, "Bearer"), _unauthorized(PRESENT, 'Bearer error="invalid_token"')]
+def unauthorized_replies(*headers: EnvoyConfig) -> list[EnvoyConfig]:
+    """Return the local reply mappers that turn a denial for a missing or invalid JWT into a 401 (RFC 6750, 3).
+
+    Each also adds ``headers``.
+    """
+    return [
+        _unauthorized(MISSING, "Bearer", headers),
+        _unauthorized(PRESENT, 'Bearer error="invalid_token"', headers),
+    ]
 
 
-def _unauthorized(failure: EnvoyConfig, challenge: str) -> EnvoyConfig:
+def _unauthorized(failure: EnvoyConfig, challenge: str, headers: tuple[EnvoyConfig, ...]) -> EnvoyConfig:
     reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
     failed = {"matcher": metadata_matcher(FILTER, FAILURE, failure), "match_if_key_not_found": False}
     return {
         "filter": {"and_filter": {"filters": [DENIED, {"metadata_filter": failed}]}},
         "status_code": 401,
-        "headers_to_add": [{"header": {"key": "www-authenticate", "value": challenge}}],
+        "headers_to_add": [{"header": {"key": "www-authenticate", "value": challenge}}, *headers],
         "body_format_override": {"json_format": {"error": f"this request needs a valid token: {reason}"}},
     }
 

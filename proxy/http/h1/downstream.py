@@ -90,8 +90,8 @@ class Http1Connection(RequestReader):
         """Handle a timeout before the response started. Return False to have a 504 sent."""
         return False
 
-    def _should_discard(self, status: int) -> bool:
-        """Whether a response with this status is discarded in favour of another attempt."""
+    def _should_discard(self, head: Http1Response) -> bool:
+        """Whether a response is discarded in favour of another attempt."""
         return False
 
     def _release_server(self, server: UpstreamConnection, status: int) -> None:
@@ -441,7 +441,7 @@ class Http1Connection(RequestReader):
         exchange = self._exchange
         if server is not self._server or exchange is None:
             return True
-        if self._should_discard(head.status):
+        if self._should_discard(head):
             return False
         exchange.status = head.status
         if not self._request_sent and self._closes_after_early(head):

@@ -16,6 +16,8 @@ BY_INSTANCE: Final = "instance"
 BY_ROUTE: Final = "route"
 OTHERS: Final = "(others)"
 """The name of the row that sums the instances or routes beyond `NAMES_MAX`."""
+DENIED: Final = "(denied)"
+"""Replaces the subset of a call that the intentions deny. No app has seen it, so it says nothing about a version."""
 NAMES_MAX: Final = 100
 ROWS_MAX: Final = 5000
 """The maximum number of rows that a proxy or an agent keeps and reports."""

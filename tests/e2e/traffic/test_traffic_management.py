@@ -8,12 +8,13 @@ from collections import Counter
 import msgspec
 import pytest
 
-from raftstate.model.proxy.breakdown import BY_SUBSET
+from raftstate.model.proxy.breakdown import BY_SUBSET, DENIED
 from raftstate.model.proxy.observations import ABANDONED_MIN_S
+from raftstate.model.rows.intention import HTTPMatch, Permission
 from tests.support.http.filter import App, Seen
 from tests.support.ports import free_ports
 from tests.support.promises import eventually, promptly
-from tests.support.sidecars.agentless import Mesh, hang_up, naming
+from tests.support.sidecars.agentless import Mesh, allow, hang_up, naming
 from tests.support.timing.loops import with_mesh
 from tests.support.traffic.instances import SUBSETS, Stage
 from tests.support.traffic.management import ask, get
@@ -356,6 +357,35 @@ async def test_a_request_to_a_hung_app_is_an_error_as_soon_as_its_client_gives_u
     await reader.read()
     await hang_up(writer)
     assert (counted, calls_and_errors(stage)) == ({"": (1, 1)}, {})
+
+
+@pytest.mark.parametrize("protocol", ["http", "http2"])
+@pytest.mark.parametrize("by_request", [False, True])
+@with_mesh
+async def test_a_denied_call_does_not_count_against_a_subset(mesh: Mesh, protocol: str, by_request: bool) -> None:
+    stage = Stage(mesh)
+    stage.entries["proxy-defaults", "global"] = {"Config": {"protocol": protocol}}
+    server = await stage.server("backend", "b1", "v2")
+    permissions = (Permission("allow", HTTPMatch(path_prefix="/open")),)
+    limited = msgspec.structs.replace(allow("web", "backend"), action="", permissions=permissions)
+    await server.push(intentions=(limited,) if by_request else ())
+    await stage.caller()
+    await stage.follow(resolver_backend={"Subsets": SUBSETS, "DefaultSubset": "v2"})
+    ((status, _, _),) = await ask(stage.client, get("/admin"))
+    assert (status, calls_and_errors(stage)) == (403, {DENIED: (1, 0)})
+
+
+@with_mesh
+async def test_a_denial_that_an_app_relays_counts_against_its_subset(mesh: Mesh) -> None:
+    async def relay(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 403 Forbidden\r\nx-lictor-denied-by: db\r\nContent-Length: 0\r\n\r\n")
+
+    stage = Stage(mesh)
+    await stage.server("backend", "b1", "v2", answer=relay)
+    await stage.caller()
+    await stage.follow(resolver_backend={"Subsets": SUBSETS, "DefaultSubset": "v2"})
+    ((status, _, _),) = await ask(stage.client, get())
+    assert (status, calls_and_errors(stage)) == (403, {"v2": (1, 0)})
 
 
 def calls_and_errors(stage: Stage) -> dict[str, tuple[int, int]]:
