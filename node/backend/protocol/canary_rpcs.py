@@ -7,6 +7,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from node.backend.protocol.declarations import Callers, Need, OperatorRpc, Params, Retry, Reveals, Spec, Text
+from node.errors import Refused
 from raftstate.acl import WRITE
 from raftstate.model.rows.canary import Canary, Margin, PauseCause, State
 from raftstate.model.values.durations import format_duration
@@ -105,6 +106,13 @@ def status_of(canary: Canary) -> CanaryStatus:
     )
 
 
+def require_id(canary: Canary, id: str) -> None:
+    """Raise Refused if another rollout has replaced the one with this ID. An empty ID stands for any."""
+    if id and id != canary.id:
+        text = f"nothing was changed: that rollout of {canary.service} was replaced by one to {canary.selector}"
+        raise Refused(text, http_status=409)
+
+
 def _rate_margin(margin: Margin) -> str:
     return f"{margin.factor:g}x,{margin.difference * 100:g}%"
 
@@ -148,6 +156,8 @@ class ChangeCanary(OperatorRpc[CanaryStatus], frozen=True):
     spec = _spec("canary.change")
     service: Text
     action: Action
+    id: str = ""
+    """If set, the ID that the rollout must have."""
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:

@@ -23,6 +23,7 @@ from node.backend.protocol.canary_rpcs import (
     ResetCanary,
     StartCanary,
     StartedCanary,
+    require_id,
     status_of,
 )
 from node.backend.protocol.declarations import OperatorRpc, call_operator
@@ -38,6 +39,8 @@ class CanaryChange(Wire, frozen=True):
     """What to do to a rollout."""
 
     action: Action
+    id: str = ""
+    """If set, the action is refused unless the rollout has this ID."""
 
 
 @routes.add("GET", "/v1/canaries", access=FILTER, response=list[CanaryStatus])
@@ -85,7 +88,12 @@ async def _require_thresholds(ctx: Context, rpc: StartCanary) -> None:
 async def change(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Pause, resume, promote or abort a rollout."""
     body = await body_as(ctx, request, CanaryChange)
-    return json_response(await _call(ctx, ChangeCanary(request.match_info["service"], body.action)))
+    service = request.match_info["service"]
+    if body.id:  # a leader of release 0.13.0 would ignore it
+        stored = await ctx.unfiltered.query("canary.get", {"service": service})
+        if stored.raw is not None:
+            require_id(stored.decode(Canary), body.id)
+    return json_response(await _call(ctx, ChangeCanary(service, body.action, body.id)))
 
 
 @routes.add("DELETE", "/v1/canary/{service}", response=bool)

@@ -15,6 +15,7 @@ from node.backend.protocol.canary_rpcs import (
     ResetCanary,
     StartCanary,
     StartedCanary,
+    require_id,
     status_of,
 )
 from node.backend.protocol.wire import ApplyReply
@@ -104,6 +105,7 @@ class CanaryLeader:
             service = await self._read(rpc.service)
             if service.canary is None:
                 raise Refused(f"{rpc.service} has no canary rollout", http_status=404)
+            require_id(service.canary, rpc.id)
             canary = actions.ACTIONS[rpc.action](service, service.canary)
             if canary != service.canary:
                 (await self._apply(service.command_for(canary))).unwrap()

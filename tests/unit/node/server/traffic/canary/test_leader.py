@@ -150,6 +150,20 @@ async def test_the_errors_of_a_silent_caller_count_once_it_reports_again() -> No
 
 
 @in_virtual_time
+async def test_an_action_for_a_replaced_rollout_is_refused() -> None:
+    async with running() as rollout:
+        replaced = rollout.canary.id
+        await rollout.change("abort")
+        await rollout.deploy("v3")
+        await rollout.start("v3")
+        with pytest.raises(Refused, match="replaced by one to version=v3"):
+            await rollout.backend.canaries.change(ChangeCanary("shop", "promote", replaced))
+        assert rollout.canary.is_active
+        await rollout.backend.canaries.change(ChangeCanary("shop", "promote", rollout.canary.id))
+        assert rollout.canary.state == "promoted"
+
+
+@in_virtual_time
 async def test_the_calls_to_another_service_do_not_count() -> None:
     async with running() as rollout:
         rollout.far.calls = {"shop": GOOD, "cart": BAD}
