@@ -34,6 +34,15 @@ def _format_value(row: KVEntry, args: Args) -> bytes:
     return value.encode() if args.boolean("base64") else base64.b64decode(value)
 
 
+def _is_stored_verbatim(api: Api, key: str, *, is_prefix: bool) -> bool:
+    """Whether a key or prefix is stored with its leading slash, as the HTTP API allows. Otherwise that is dropped."""
+    if not key.startswith("/") or (is_prefix and key == "/"):
+        return False
+    response = api.kv.keys(key, "/", verbatim=True).send(accepted=(403, 404))
+    names = response.json() if response.status == 200 else []
+    return bool(names) if is_prefix else key in names
+
+
 @commands.add(
     "kv get",
     Flag("recurse", "all keys with this prefix", switch=True),
@@ -46,7 +55,10 @@ def _format_value(row: KVEntry, args: Args) -> bytes:
     example="config/web/timeout",
 )
 def get(args: Args) -> None:
-    """Print a key's value."""
+    """Print a key's value.
+
+    A leading slash is dropped, unless a key is stored with it.
+    """
     key = args.positional[0] if args.positional else ""
     api = Api.of(args)
     if not key and not (args.boolean("recurse") or args.boolean("keys")):
@@ -54,7 +66,8 @@ def get(args: Args) -> None:
     if args.boolean("keys"):
         _print_names(api, key, args)
         return
-    response = api.kv.entries(key, recurse=args.boolean("recurse")).send(accepted=(404,))
+    verbatim = _is_stored_verbatim(api, key, is_prefix=args.boolean("recurse"))
+    response = api.kv.entries(key, recurse=args.boolean("recurse"), verbatim=verbatim).send(accepted=(404,))
     api.report_filtered(response, is_empty=response.status == 404)
     if response.status == 404:
         if args.boolean("recurse") and called_as_consul():
@@ -78,7 +91,8 @@ def get(args: Args) -> None:
 
 
 def _print_names(api: Api, prefix: str, args: Args) -> None:
-    names = api.kv.keys(prefix, _separator(args)).rows(allow_404=True)
+    verbatim = _is_stored_verbatim(api, prefix, is_prefix=True)
+    names = api.kv.keys(prefix, _separator(args), verbatim=verbatim).rows(allow_404=True)
     if print_if_json(args, names):
         return
     if not names:
@@ -148,13 +162,13 @@ def put(args: Args) -> None:
 _SUCCESS_MESSAGES = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
 
 
-def _reporting(args: Args, api: Api, key: str) -> AbstractContextManager[None]:
+def _reporting(args: Args, api: Api, key: str, *, verbatim: bool = False) -> AbstractContextManager[None]:
     """Report changes only with ``-json``: it takes two more requests, and scripts write keys in loops."""
     if not args.boolean("json"):
         return nullcontext()
     if args.boolean("recurse"):
-        return reporting_changes(args, lambda: stored(api, lambda api: api.kv.keys(key, "/")))
-    return reporting_changes(args, lambda: stored(api, lambda api: api.kv.entries(key)))
+        return reporting_changes(args, lambda: stored(api, lambda api: api.kv.keys(key, "/", verbatim=verbatim)))
+    return reporting_changes(args, lambda: stored(api, lambda api: api.kv.entries(key, verbatim=verbatim)))
 
 
 @commands.add(
@@ -167,15 +181,19 @@ def _reporting(args: Args, api: Api, key: str) -> AbstractContextManager[None]:
     example="-recurse config/web/",
 )
 def delete(args: Args) -> None:
-    """Delete a key."""
+    """Delete a key.
+
+    A leading slash is dropped, unless a key is stored with it.
+    """
     if not args.positional and not args.boolean("recurse"):
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
     key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     api = Api.of(args)
-    with _reporting(args, api, key):
+    verbatim = _is_stored_verbatim(api, key, is_prefix=args.boolean("recurse"))
+    with _reporting(args, api, key, verbatim=verbatim):
         with undoable(args, api) as writer:
-            require_cas_success(args, writer.kv.delete(key, params), key, "deleted")
+            require_cas_success(args, writer.kv.delete(key, params, verbatim=verbatim), key, "deleted")
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 

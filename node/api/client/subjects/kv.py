@@ -26,9 +26,9 @@ class Kv(Subject):
         """Write a key; return False if ``cas``, ``acquire`` or ``release`` has failed."""
         return bool(self._call("PUT", key_path(key), value, params))
 
-    def delete(self, key: str, params: Params = ()) -> bool:
+    def delete(self, key: str, params: Params = (), *, verbatim: bool = False) -> bool:
         """Delete a key; return False if ``cas`` does not match."""
-        return bool(self._call("DELETE", key_path(key), params=params))
+        return bool(self._call("DELETE", key_path(key, verbatim=verbatim), params=params))
 
 
 def key_path(key: str, *, verbatim: bool = False) -> str:
