@@ -629,6 +629,8 @@ class Effect(TypedDict):
     Reason: str
     Datacenter: NotRequired[str]
     Unchecked: NotRequired[bool]
+    Audited: NotRequired[bool]
+    Unrecorded: NotRequired[bool]
 
 
 class EffectiveSetting(TypedDict):

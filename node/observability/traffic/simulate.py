@@ -10,6 +10,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from node.backend.protocol.call_rpcs import MeshInstance
 from node.observability.traffic.decisions import Decisions, Rules, Side
 from node.observability.traffic.merge import time_text
@@ -53,6 +55,10 @@ class Effect(Wire, frozen=True):
     """Where the calls were observed; empty if no other datacenter shares the intentions."""
     unchecked: bool = False
     """If set, this row stands for all calls of a datacenter that could not be checked."""
+    audited: bool = False
+    """Whether the destination is in audit mode, so that the calls pass until that ends."""
+    unrecorded: bool = False
+    """Whether the effect is unknown because the destination does not record paths."""
 
 
 def unchecked_effect(datacenter: str, error: str) -> Effect:
@@ -115,6 +121,7 @@ class _Outcome(NamedTuple):
 
 
 _TRY_IT = "try the change in audit mode"
+_UNRECORDED = f'the paths are not recorded: declare the protocol, and set the Meta {MODE_KEY} = "record"'
 
 
 def simulated(
@@ -202,7 +209,8 @@ class Prediction:
             is_narrower = effect == BLOCKED or (effect == DEPENDS and not is_audited)
             if (is_narrower and was_admitted) or (effect == ALLOWED and was_denied):
                 last = request.last_seen if request.path else pair["LastCall"]
-                yield Effect(source, service, effect, request.method, request.path, pair["Calls"], last, reason)
+                row = Effect(source, service, effect, request.method, request.path, pair["Calls"], last, reason)
+                yield replace(row, audited=is_audited, unrecorded=reason == _UNRECORDED)
 
     def _requests(self, pair: Pair, sides: Sequence[tuple[Side, Side]]) -> list[_Request]:
         rows = recent_requests(pair, self._evidence.since) if _is_by_request(sides) else []
@@ -262,7 +270,7 @@ class Prediction:
         if service in self._evidence.hidden_paths:
             return f"the token may not see the paths: it needs operator:read, or intentions:write on {service}"
         if self._before.mode_of(service) == ENFORCE:
-            return f'the paths are not recorded: declare the protocol, and set the Meta {MODE_KEY} = "record"'
+            return _UNRECORDED
         return (
             f"the paths of calls up to {request.last_seen} are unknown, because they were not recorded as HTTP, or "
             f"are like /a%2Fb: skip these calls with -since, or {_TRY_IT}"
