@@ -1,22 +1,20 @@
 // The HTTP API of the node that served this page. Every request is for the selected datacenter.
 //
 //     const rows = await get("/v1/catalog/nodes");
-//     await send("PUT", "/v1/kv/a", "text");                       // an object is sent as JSON
-//     follow("/v1/health/state/any", (rows) => …, page.signal);    // repeats on each change, with blocking queries
+//     const { data, gap } = await read("/v1/kv/?keys");    // with what the response lacks; see gaps.js
+//     await send("PUT", "/v1/kv/a", "text");               // an object is sent as JSON
 //
 // Build paths with `path`, which escapes user-supplied names: path`/v1/kv/${key}`.
 import { inDatacenter, selected } from "./datacenters/selected.js";
+import { gapOf } from "./gaps.js";
+import { parseJson } from "./json.js";
 
 const TOKEN = "lictor-token";
 const LOGIN = "lictor-login";
-const WAIT_S = 25;
-const RESPONSE_TIMEOUT_S = 15;
-const DELAY_MS = 250;
-const BACKOFF_MS_MAX = 8000;
 const NO_LEADER = /^No cluster leader: /;
 /** Paths that any node can serve with a stale read. */
-const STALE_READABLE = /^\/v1\/(?!agent|mesh|status|operator)/;
-const LARGE_INTEGER = /[:,[]\s*\d{16}/;
+export const STALE_READABLE = /^\/v1\/(?!agent|mesh|status|operator)/;
+const OTHER_TOKEN = /^\/v1\/acl\/token\/(?!self)/;
 
 /** An error response from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
@@ -27,11 +25,14 @@ export class ApiError extends Error {
   }
 }
 
-/** Events for the page frame: `state` (detail: the connection error, or ""), `access` (see `access`) and `token` (the user has changed it). */
+/**
+ * Events for the page frame: `access` (see `access`), `quorum` (see `quorum`), `token` (the user has changed it),
+ * `written` (detail: the server's warnings, or null) and `state` (detail: the error of a request that is retried, or null).
+ */
 export const events = new EventTarget();
 
-/** ACL status: whether ACLs are enabled, and whether they have filtered any results. */
-export const access = { on: false, cut: false };
+/** ACL status: whether ACLs are enabled. */
+export const access = { on: false };
 
 /** `lost`: why there is no leader, or empty if there is one. Without a leader, reads are stale. */
 export const quorum = { lost: "" };
@@ -54,7 +55,6 @@ export const token = {
     else sessionStorage.removeItem(LOGIN);
     if (secret) sessionStorage.setItem(TOKEN, secret);
     else sessionStorage.removeItem(TOKEN);
-    access.cut = false;
     events.dispatchEvent(new Event("access"));
   },
 };
@@ -64,24 +64,25 @@ export function path(texts, ...values) {
   return texts.reduce((result, text, n) => result + encodeURIComponent(values[n - 1]) + text);
 }
 
-/** Return the decoded response to a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. `anonymous`: send none. */
-export const get = async (url, options = {}) => read(await request("GET", url, options));
+/** Return `{ data, gap }` for a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. `anonymous`: send none. `missing`: a 404 is null. */
+export const read = async (url, options = {}) => replyOf(url, await request("GET", url, options));
 
-/** Send a PUT, POST or DELETE and return the decoded response. Throws ApiError. The options are those of `get`. */
-export const send = async (method, url, body, options = {}) => read(await request(method, url, { ...options, body }));
+/** Like `read`, but return only the data. Do not conclude from it that something does not exist. */
+export const get = async (url, options) => (await read(url, options)).data;
 
-/** Like `send`, but return `{ data, isFiltered }`: the response, and whether ACLs may have removed results from it. */
-export async function sendFiltered(method, url, body) {
-  const response = await request(method, url, { body });
-  return { data: await read(response), isFiltered: isFiltered(response) };
+/** Like `read`, for a PUT that writes nothing, such as a validation. */
+export const evaluate = async (url, body, options = {}) => replyOf(url, await request("PUT", url, { ...options, body }));
+
+/** Write with a PUT, POST or DELETE, and return the decoded response. Throws ApiError. The options are those of `read`. */
+export async function send(method, url, body, options = {}) {
+  const response = await request(method, url, { ...options, body });
+  events.dispatchEvent(new CustomEvent("written", { detail: response.headers.get("X-Lictor-Warning") }));
+  return decode(response);
 }
-
-const isFiltered = ({ headers }) => headers.get("X-Consul-Results-Filtered-By-ACLs") === "true" || headers.has("X-Lictor-Results-Restricted");
 
 /** Read a stream of JSON lines until it ends, and call `onItems` with each batch, which may be empty. Throws ApiError. */
 export async function stream(url, onItems, signal) {
   const reader = (await request("GET", url, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
-  const interrupted = () => Promise.reject(new ApiError(0, "The connection to this node was lost."));
   for (let partial = ""; ; ) {
     const { done, value } = await reader.read().catch(interrupted);
     if (done) return;
@@ -91,14 +92,17 @@ export async function stream(url, onItems, signal) {
   }
 }
 
-async function read(response) {
-  const text = await response.text();
-  if (!response.headers.get("Content-Type")?.startsWith("application/json")) return text;
-  return LARGE_INTEGER.test(text) ? JSON.parse(text, keepLargeIntegers) : JSON.parse(text);
+async function replyOf(url, response) {
+  const data = response.ok ? await decode(response) : null;
+  return { data, gap: gapOf(url, response, Boolean(quorum.lost)), index: Number(response.headers.get("X-Consul-Index") ?? 0) };
 }
 
-/** Keep integers that are too large for JavaScript as strings. */
-const keepLargeIntegers = (key, value, context) => (Number.isInteger(value) && !Number.isSafeInteger(value) ? (context?.source ?? value) : value);
+async function decode(response) {
+  const text = await response.text().catch(interrupted);
+  return response.headers.get("Content-Type")?.startsWith("application/json") ? parseJson(text) : text;
+}
+
+const interrupted = () => Promise.reject(new ApiError(0, "The connection to this node was lost."));
 
 /** Record why there is no leader; "" means that there is one. */
 export function setQuorumLost(lost) {
@@ -108,14 +112,14 @@ export function setQuorumLost(lost) {
 }
 
 /** Whether an error means that there is no leader. If so, record it, unless the status has already given a reason. */
-function recordIfLeaderless(error) {
+export function recordIfLeaderless(error) {
   const isLeaderless = ["no-leader", "lost-quorum"].includes(error.reason);
   if (isLeaderless && !quorum.lost) setQuorumLost(error.message.replace(NO_LEADER, "the servers have no leader: "));
   return isLeaderless;
 }
 
 async function request(method, url, options) {
-  const stale = url.endsWith("&stale") ? url : `${url}${url.includes("?") ? "&" : "?"}stale`;
+  const stale = /[?&]stale$/.test(url) ? url : `${url}${url.includes("?") ? "&" : "?"}stale`;
   if (method !== "GET") return fetchWithToken(method, url, options);
   if (quorum.lost && STALE_READABLE.test(url)) return fetchWithToken(method, stale, options);
   try {
@@ -150,11 +154,13 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing, anony
     if (response.ok || (missing && response.status === 404)) return response;
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
     const reason = response.headers.get("X-Lictor-Reason") ?? "";
+    // A request about a deleted token fails just like one that is made with it.
+    if (reason === "token-not-found" && OTHER_TOKEN.test(url) && (await ownTokenStatus()) !== 403) throw new ApiError(404, "This token has expired or was deleted.");
     if (response.status === 403 && !quiet) {
       if (secret !== token.get()) continue; // the token has changed since
       const isRevoked = secret && reason === "token-not-found";
       if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
-      if (isRevoked || (!secret && reason !== "cross-site")) {
+      if (isRevoked || (!secret && reason !== "cross-site" && (await ownTokenStatus()) !== 401)) {
         const rejection = selected ? `Your token is not valid in datacenter ${selected}. Use a global token, or one of that datacenter.` : "Your token has expired or was deleted.";
         pendingPrompt ??= promptForToken(isRevoked ? rejection : `API error: ${text}`, method !== "GET").finally(() => (pendingPrompt = null));
         if (await pendingPrompt) continue;
@@ -164,107 +170,11 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing, anony
   }
 }
 
+/** 403 means that this tab's token is not valid, and 401 that ACLs are disabled. */
+const ownTokenStatus = () => get("/v1/acl/token/self", { quiet: true }).then(() => 200, (error) => error.status);
+
 function recordAclHeaders(response) {
-  const on = access.on || response.headers.has("X-Consul-Default-ACL-Policy");
-  const cut = access.cut || isFiltered(response);
-  if (on !== access.on || cut !== access.cut) {
-    Object.assign(access, { on, cut });
-    events.dispatchEvent(new Event("access"));
-  }
-}
-
-/**
- * Call `onData` with the response now and after each change, until `signal` is aborted.
- *
- * It uses blocking queries, or polls every `everyS` seconds if the endpoint has none or `block` is false. Browsers
- * allow six connections per host across all tabs, so a hidden tab uses none, and a view should block on at most three
- * paths. Transient errors (no response, no leader) are retried and shown by the frame; other errors are thrown. A
- * frozen agent or a dead host leaves the connection open, so a request times out a few seconds after its wait time.
- *
- * `missing`: treat a 404 as null, and keep waiting.
- */
-export async function follow(url, onData, signal, { everyS = 3, block = true, missing = false } = {}) {
-  let index = 0;
-  let backoffMs = DELAY_MS;
-  while (!signal.aborted) {
-    await whenVisible(signal);
-    const attempt = new AbortController();
-    const stop = () => attempt.abort();
-    const stopIfHidden = () => document.hidden && stop();
-    const restart = () => ((index = 0), stop()); // another token sees other data at the same index
-    const readStale = () => quorum.lost && !index && STALE_READABLE.test(url) && stop(); // instead of waiting for a leader
-    let timedOut = false;
-    const timer = setTimeout(() => ((timedOut = true), stop()), (RESPONSE_TIMEOUT_S + (index ? WAIT_S : 0)) * 1000);
-    signal.addEventListener("abort", stop);
-    events.addEventListener("token", restart);
-    events.addEventListener("quorum", readStale);
-    document.addEventListener("visibilitychange", stopIfHidden);
-    try {
-      // Long polls use stale reads: one held by the leader would fail with it, and log an error in the console.
-      const change = `index=${index}&wait=${WAIT_S}s${STALE_READABLE.test(url) ? "&stale" : ""}`;
-      const pollUrl = index ? `${url}${url.includes("?") ? "&" : "?"}${change}` : url;
-      const response = await request("GET", pollUrl, { signal: attempt.signal, missing });
-      const data = response.ok ? await read(response) : null;
-      clearTimeout(timer);
-      if (signal.aborted) return;
-      if (attempt.signal.aborted) continue;
-      const next = block ? Number(response.headers.get("X-Consul-Index") ?? 0) : 0;
-      setConnectionError(url, null);
-      if (!index || next !== index) onData(data);
-      index = next < index ? 0 : next;
-      backoffMs = DELAY_MS;
-      await sleep(next ? DELAY_MS : everyS * 1000, signal);
-    } catch (thrown) {
-      const error = timedOut ? new ApiError(0, "This node is not responding.") : thrown;
-      if (signal.aborted) return;
-      if (attempt.signal.aborted && !timedOut) continue;
-      if (!(error instanceof ApiError)) throw error;
-      if (error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
-      setConnectionError(url, recordIfLeaderless(error) ? null : error);
-      index = 0;
-      await sleep(backoffMs, signal);
-      backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);
-    } finally {
-      clearTimeout(timer);
-      signal.removeEventListener("abort", stop);
-      events.removeEventListener("token", restart);
-      events.removeEventListener("quorum", readStale);
-      document.removeEventListener("visibilitychange", stopIfHidden);
-      if (signal.aborted) setConnectionError(url, null);
-    }
-  }
-}
-
-const connectionErrors = new Map();
-function setConnectionError(url, problem) {
-  if (connectionErrors.get(url)?.message === problem?.message) return;
-  if (problem) connectionErrors.set(url, problem);
-  else connectionErrors.delete(url);
-  events.dispatchEvent(new CustomEvent("state", { detail: [...connectionErrors.values()][0] ?? null }));
-}
-
-function whenVisible(signal) {
-  if (!document.hidden) return Promise.resolve();
-  return new Promise((resolve) => {
-    const check = () => {
-      if (document.hidden && !signal.aborted) return;
-      document.removeEventListener("visibilitychange", check);
-      signal.removeEventListener("abort", check);
-      resolve();
-    };
-    document.addEventListener("visibilitychange", check);
-    signal.addEventListener("abort", check);
-  });
-}
-
-function sleep(ms, signal) {
-  return new Promise((resolve) => {
-    const timer = setTimeout(done, ms);
-    function done() {
-      clearTimeout(timer);
-      signal.removeEventListener("abort", done);
-      resolve();
-    }
-    signal.addEventListener("abort", done);
-  });
+  if (access.on || !response.headers.has("X-Consul-Default-ACL-Policy")) return;
+  access.on = true;
+  events.dispatchEvent(new Event("access"));
 }

@@ -2,31 +2,35 @@
 //
 // To add a view, add a line to VIEWS below and a module in views/:
 //
-//     import { follow, get, path, send } from "../api.js";     // the API; `path` escapes names
+//     import { get, path, send } from "../api.js";             // the API; `path` escapes names
 //     import { h } from "../dom.js";                           // elements; strings are always text
 //     export async function show(page) {
 //       page.title("Keys", h("button", { class: "button primary", onclick: add }, "New key"));
 //       const rows = table({ … });                             // parts/: table, form, dialog, toast, badge, states,
 //       page.root.append(rows.element);                        // format, icon; see the comment at the top of each
-//       await page.follow("/v1/kv/?recurse", rows.update);     // now, and on each change
+//       await page.follow("/v1/kv/?recurse", rows.update);     // the rows and their gap, now and on each change
 //     }
 //
 // `page.root` is an empty container, `page.params` are the path's parameters, `page.signal` is aborted when the user leaves.
-// `page.unsaved` may be set to a function that reports unsaved changes, so that leaving needs confirmation.
-// `page.follow` with the option `onRemoteDenied` calls it, instead of failing the page, on a 403 from another datacenter.
+// `page.follow` is `follow`, and the frame says what ACLs hide from it. With the option `optional`, a request that is
+// refused does not fail the page: the data is null, and the gap says why.
 // An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
 // Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
-import { access, events, follow, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
+import { access, ApiError, events, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
 import { inDatacenter, selected } from "./datacenters/selected.js";
 import { remoteBanner, selector } from "./datacenters/selector.js";
-import { fill, h } from "./dom.js";
+import { fill, h, patch } from "./dom.js";
+import { hasUnsaved } from "./editing/guard.js";
+import { follow } from "./follow.js";
+import { gapOfError } from "./gaps.js";
 import { currentLogin, loginButtons, logOut } from "./login.js";
-import { confirm, dialog } from "./parts/dialog.js";
+import { dialog, mayDiscard } from "./parts/dialog.js";
 import { field, form } from "./parts/form.js";
 import { icon } from "./parts/icon.js";
 import { failed, loading } from "./parts/states.js";
 import { plural } from "./parts/format.js";
-import { pollStatus, onStatus } from "./status.js";
+import { toast } from "./parts/toast.js";
+import { pollStatus, onStatus, onStatusError } from "./status.js";
 
 // Path, module in views/, and navigation label and icon. A path without a label belongs to the entry above it.
 const VIEWS = [
@@ -50,12 +54,12 @@ const VIEWS = [
 const main = document.getElementById("main");
 const connectionBanner = h("p", { class: "trouble", role: "alert", hidden: true });
 const quorumBanner = h("div", { class: "trouble stale", role: "alert", hidden: true });
-const filteredBanner = h("p", { class: "trouble note", role: "status", hidden: true });
+const filteredBanner = h("div", { class: "trouble note", role: "status", hidden: true });
 let navigation = new AbortController();
-let unsaved = () => false;
+let shownUrl = "";
 let hasNavigated = false;
 
-/** Navigate to another view. `replace`: do not add a history entry. */
+/** Navigate to another view, even if there are unsaved changes. `replace`: do not add a history entry. */
 export function go(to, { replace = false } = {}) {
   history[replace ? "replaceState" : "pushState"](null, "", inDatacenter(to));
   return open();
@@ -79,6 +83,7 @@ async function open() {
   navigation.abort();
   navigation = new AbortController();
   const { signal } = navigation;
+  shownUrl = location.href;
   dispatchEvent(new Event("lictor:navigate"));
   const parts = location.pathname.replace(/^\/ui\/?|\/$/g, "").split("/").map(decode);
   if (!parts[0]) return go(`/ui/${VIEWS[0][0]}`, { replace: true });
@@ -96,20 +101,29 @@ async function open() {
     document.title = [text, selected, "Lictor"].filter(Boolean).join(" · ");
   };
   const wait = setTimeout(() => root.childNodes.length || root.append(loading()), 250);
-  const fail = (error) => !signal.aborted && fill(root, failed(error, open));
-  unsaved = () => Boolean(page.unsaved?.());
+  const failure = h("div", {});
+  let isFailed = false;
+  function fail(error) {
+    if (signal.aborted) return;
+    isFailed = !hasUnsaved(root);
+    if (isFailed) fill(root, failed(error, open));
+    else root.prepend(fill(failure, failed(error))); // what was typed stays
+  }
+  const hidden = new Map();
+  showHidden([]);
   const page = {
     root, params, signal, title,
-    async follow(url, onData, options) {
-      const first = (data) => {
+    async follow(url, onData, { optional, signal: own = signal, ...options } = {}) {
+      function update(data, gap) {
         root.querySelector(":scope > .loading")?.remove();
-        onData(data);
-      };
+        hidden.set(url, gap?.isHidden && gap.text);
+        showHidden([...new Set(hidden.values())].filter(Boolean));
+        if (!isFailed) onData(data, gap);
+      }
       try {
-        await follow(url, first, options?.signal ?? signal, options);
+        await follow(url, update, own, options);
       } catch (error) {
-        // Another datacenter serves traffic and other derived data only to tokens that can read its whole catalog.
-        if (selected && error.status === 403 && options?.onRemoteDenied) options.onRemoteDenied();
+        if (optional && error instanceof ApiError) onData(null, gapOfError(error));
         else fail(error);
       }
     },
@@ -183,66 +197,92 @@ setTheme(localStorage.getItem("lictor-theme") in THEMES ? localStorage.getItem("
 
 // Connection and access
 
-let isUnreachable = false;
+/** The error of a request that is being retried. */
+let connectionError = null;
+const isUnreachable = () => ["unknown-datacenter", "datacenter-unreachable"].includes(connectionError?.reason) && Boolean(selected);
+
 events.addEventListener("state", ({ detail: error }) => {
-  const detail = error?.message ?? "";
-  isUnreachable = ["unknown-datacenter", "datacenter-unreachable"].includes(error?.reason) && Boolean(selected);
-  const [heading, text] = isUnreachable
-    ? [`Datacenter ${selected} is unreachable. `, `Changes will fail, and any data shown is stale. ${detail}.`]
-    : ["Not connected. ", detail];
-  connectionBanner.hidden = !detail;
-  fill(connectionBanner, detail && [icon("warning"), h("b", {}, heading), `${text} Trying again…`]);
-  if (isUnreachable) {
-    statusLink.className = "pulse bad";
-    fill(statusLink, icon("warning"), h("span", {}, "Unreachable"));
-  }
-  showQuorum();
+  connectionError = error;
+  connectionBanner.hidden = !error;
+  fill(connectionBanner, error && [icon("warning"), describeError(error), " Trying again…"]);
+  showStatus();
 });
+
+function describeError({ status, message }) {
+  if (isUnreachable()) return [h("b", {}, `Datacenter ${selected} is unreachable. `), `Changes will fail, and any data shown is stale. ${message}.`];
+  return [h("b", {}, status ? "A request has failed. " : "Not connected. "), message];
+}
+
+events.addEventListener("written", ({ detail: warnings }) => warnings && toast(`Warning: ${warnings}`, "warn"));
 
 // Mesh status
 
 let remedy = "";
 let outageDetails = "";
-onStatus(({ Troubles, Outage, Unverified, UnverifiedCalls, Restricted }) => {
-  const lost = Troubles.find(({ Cause }) => Cause === "quorum");
+/** The last status and its gap; the status is null if the token may not read it. */
+let latest = null;
+onStatus((status, gap) => {
+  latest = { status, gap };
+  const lost = status.Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
   outageDetails = lost?.Text ?? "";
-  setQuorumLost(lost ? Outage || lost.Text : "");
-  const problemCount = Troubles.filter(({ Level }) => Level < 3).length;
-  const isPartial = Boolean(Unverified || Restricted);
-  const verdict = isPartial ? "Partly checked" : UnverifiedCalls?.length ? "No problem found" : "All is well";
-  const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : verdict;
-  const more = problemCount && Troubles.length > problemCount ? `, ${plural(Troubles.length - problemCount, "warning")}` : "";
-  if (statusLink.textContent !== text + more) fill(statusLink, text && icon(Troubles.length ? "warning" : isPartial ? "info" : "check"), text && h("span", {}, text, h("span", { class: "wide" }, more)));
-  statusLink.className = `pulse ${problemCount ? "bad" : Troubles.length ? "warn" : isPartial ? "" : "good"}`;
-  statusLink.title = isPartial ? `Not everything was checked: ${Unverified || "this token lacks operator:read or acl:read"}` : "";
-  showQuorum();
+  if (!gap?.isFailure) setQuorumLost(lost ? status.Outage || lost.Text : "");
+  showStatus();
 });
-events.addEventListener("quorum", showQuorum);
+onStatusError((error) => {
+  latest = { status: null, gap: gapOfError(error) };
+  showStatus();
+});
+events.addEventListener("quorum", showStatus);
+
+/** Return the sidebar's summary: its tone, icon, text, and optionally more text and a tooltip. */
+function summarize() {
+  if (isUnreachable()) return { tone: "bad", sign: "warning", text: "Unreachable" };
+  if (quorum.lost && !remedy) return { tone: "bad", sign: "warning", text: "No leader" }; // a request failed, so the last status is out of date
+  if (connectionError || latest?.gap?.isFailure) return { sign: "info", text: "Status unknown", title: latest?.gap?.text };
+  if (!latest) return {};
+  const { Troubles, Unverified, UnverifiedCalls, Restricted } = latest.status;
+  const problems = Troubles.filter(({ Level }) => Level < 3).length;
+  const warnings = Troubles.length - problems;
+  const isPartial = Boolean(Unverified || Restricted || latest.gap);
+  const title = isPartial && `Not everything was checked: ${Unverified || "this token lacks operator:read, acl:read, or read access to some services or nodes"}`;
+  if (problems) return { tone: "bad", sign: "warning", text: plural(problems, "problem"), more: warnings > 0 && `, ${plural(warnings, "warning")}`, title };
+  if (warnings) return { tone: "warn", sign: "warning", text: plural(warnings, "warning"), title };
+  if (isPartial) return { sign: "info", text: "Partly checked", title };
+  return { tone: "good", sign: "check", text: UnverifiedCalls?.length ? "No problem found" : "All is well" };
+}
+
+function showStatus() {
+  const { tone = "", sign, text, more, title } = summarize();
+  patch(statusLink, text && [icon(sign), h("span", {}, text, h("span", { class: "wide" }, more))]);
+  statusLink.className = `pulse ${tone}`;
+  statusLink.title = title || "";
+  showQuorum();
+}
+
 function showQuorum() {
   const text = `The data may be stale, because ${quorum.lost}.`;
-  main.classList.toggle("unreachable", isUnreachable);
-  main.classList.toggle("past", Boolean(quorum.lost) || isUnreachable);
+  main.classList.toggle("unreachable", Boolean(connectionError));
+  main.classList.toggle("past", Boolean(quorum.lost || connectionError));
   quorumBanner.hidden = !quorum.lost;
-  if (quorum.lost && !remedy) { // a request failed, so the last status is out of date
-    statusLink.className = "pulse bad";
-    fill(statusLink, icon("warning"), h("span", {}, "No leader"));
-  }
-  if (!quorum.lost || quorumBanner.dataset.text === text + remedy) return;
-  quorumBanner.dataset.text = text + remedy;
-  const open = Boolean(quorumBanner.querySelector("details[open]"));
-  const advice = remedy && h("details", { open }, h("summary", {}, "What to do"), h("p", {}, `${outageDetails}.`), h("p", {}, `To fix it: ${remedy}`));
-  fill(quorumBanner, icon("warning"), h("p", {}, text), advice);
+  if (!quorum.lost) return;
+  const advice = remedy && h("details", {}, h("summary", {}, "What to do"), h("p", {}, `${outageDetails}.`), h("p", {}, `To fix it: ${remedy}`));
+  patch(quorumBanner, icon("warning"), h("p", {}, text), advice);
 }
 
 events.addEventListener("access", showAccess);
 function showAccess() {
   login.hidden = !access.on && !token.get();
   fill(login.lastChild, currentLogin() ? "Logged in" : token.get() ? "Token in use" : "Use a token");
-  filteredBanner.hidden = !access.cut;
-  fill(filteredBanner, icon("access"), "Some results are hidden because your token lacks permission to read them. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
 }
 showAccess();
+
+/** Say what ACLs hide from the current view. */
+function showHidden(texts) {
+  filteredBanner.hidden = !texts.length;
+  const button = h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token");
+  patch(filteredBanner, texts.length > 0 && [icon("access"), h("p", {}, `Some results are hidden. ${texts.join(" ")} `, button)]);
+}
 
 /** Ask for a token, and return whether it changed. `reason`: a sentence that explains the prompt. `writing`: a write is waiting for it. */
 async function askForToken(reason = "", writing = false) {
@@ -273,11 +313,12 @@ async function askForToken(reason = "", writing = false) {
         close(true);
       },
       cancel: close,
+      edited: () => false, // a secret is pasted, and easily pasted again
     }),
     token.get() && h("button", { class: "link", type: "button", onclick: () => logOut().then(() => close(true)) }, currentLogin() ? "Log out" : "Forget the token"),
   ]);
   if (changed) events.dispatchEvent(new Event("token"));
-  if (changed && !writing && !unsaved() && !document.querySelector("dialog[open]")) open(); // otherwise only live data reloads
+  if (changed && !writing && !hasUnsaved() && !document.querySelector("dialog[open]")) open(); // otherwise only live data reloads
   return changed === true;
 }
 onTokenNeeded(askForToken);
@@ -296,11 +337,21 @@ document.addEventListener("click", async (event) => {
   const to = new URL(link.href, location.href);
   if (to.origin !== location.origin || !to.pathname.startsWith("/ui/") || link.target || to.hash) return;
   event.preventDefault();
-  const isCancelled = unsaved() && !(await confirm("Leave without saving?", "Your unsaved changes will be lost.", "Leave"));
-  if (!isCancelled) go(to.pathname + to.search);
+  if (await mayDiscard()) go(to.pathname + to.search);
 });
-addEventListener("popstate", open);
-addEventListener("beforeunload", (event) => unsaved() && event.preventDefault());
+document.querySelector(".skip").addEventListener("click", (event) => {
+  event.preventDefault(); // following the link would count as a navigation
+  main.focus();
+});
+let isAsking = false;
+addEventListener("popstate", async () => {
+  if (isAsking) return;
+  isAsking = true;
+  const mayLeave = await mayDiscard();
+  isAsking = false;
+  if (mayLeave) open();
+  else history.pushState(null, "", shownUrl); // Back cannot be cancelled, only undone
+});
 document.addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey) return;
   const search = main.querySelector("[data-search]");

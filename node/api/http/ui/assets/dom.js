@@ -9,6 +9,8 @@
 import { inDatacenter } from "./datacenters/selected.js";
 
 const SVG = "http://www.w3.org/2000/svg";
+/** Each element's handlers by event type, so that `patch` can exchange them. */
+const handlers = new WeakMap();
 
 export const h = (tag, attributes, ...children) => build(document.createElement(tag), attributes, children);
 export const s = (tag, attributes, ...children) => build(document.createElementNS(SVG, tag), attributes, children);
@@ -23,7 +25,7 @@ function build(element, attributes, children) {
 export function set(element, attributes) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (name.startsWith("on")) {
-      if (value) element.addEventListener(name.slice(2), value);
+      if (value) listen(element, name.slice(2), value);
     } else if (name === "style") {
       for (const [property, one] of Object.entries(value)) element.style.setProperty(property, one);
     } else if (name === "data") {
@@ -41,10 +43,67 @@ export function set(element, attributes) {
   return element;
 }
 
-/** Replace what an element contains. */
+function listen(element, type, handler) {
+  handlers.set(element, { ...handlers.get(element), [type]: handler });
+  element.addEventListener(type, dispatch);
+}
+
+const dispatch = (event) => handlers.get(event.currentTarget)?.[event.type]?.(event);
+
+/** Replace what an element contains. For live updates, use `patch`. */
 export function fill(element, ...children) {
   element.replaceChildren(...nodes(children));
   return element;
+}
+
+/**
+ * Like `fill`, but change the nodes that are there, so that the focus, a click in progress and selected text survive.
+ * The new children serve only as a pattern: keep no reference to them, not even in their handlers.
+ */
+export function patch(element, ...children) {
+  patchChildren(element, nodes(children));
+  return element;
+}
+
+function patchChildren(parent, wanted) {
+  const unused = Map.groupBy(parent.childNodes, identityOf);
+  const kept = wanted.map((pattern) => unused.get(identityOf(pattern))?.shift() ?? pattern);
+  for (const node of [...unused.values()].flat()) node.remove();
+  arrange(parent, kept);
+  kept.forEach((node, n) => node === wanted[n] || patchNode(node, wanted[n]));
+}
+
+/** Put these nodes into `parent` in this order, around the one that has the focus, which would lose it if it moved. */
+export function arrange(parent, children) {
+  let next = parent.firstChild;
+  for (const node of children) {
+    if (node === next || (node.parentNode === parent && node.contains(document.activeElement))) next = node.nextSibling;
+    else parent.insertBefore(node, next);
+  }
+}
+
+/** A control never turns into another one: it is known by its `data-key`, target or label, and so is its list item. */
+function identityOf(node) {
+  if (!(node instanceof Element)) return "";
+  const control = node.matches("li") ? node.querySelector("a, button") : node.matches("a, button") && node;
+  return `${node.tagName} ${node.dataset.key ?? (control ? (control.getAttribute("href") ?? control.ariaLabel ?? control.textContent) : "")}`;
+}
+
+function patchNode(node, pattern) {
+  if (!(node instanceof Element)) {
+    if (node.data !== pattern.data) node.data = pattern.data;
+    return;
+  }
+  for (const name of new Set([...node.getAttributeNames(), ...pattern.getAttributeNames()])) {
+    const value = pattern.getAttribute(name);
+    if (name === "open" || value === node.getAttribute(name)) continue; // the user opens and closes details
+    if (name === "style") node.style.cssText = pattern.style.cssText; // the page's policy forbids the attribute
+    else if (value === null) node.removeAttribute(name);
+    else node.setAttribute(name, value);
+  }
+  handlers.delete(node);
+  for (const [type, handler] of Object.entries(handlers.get(pattern) ?? {})) listen(node, type, handler);
+  patchChildren(node, [...pattern.childNodes]);
 }
 
 function nodes(children) {

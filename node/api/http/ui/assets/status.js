@@ -1,8 +1,9 @@
 // Polls the mesh status (the data behind `lictor status`) while the page is visible, for the page frame and for
 // the mesh view.
 //
-//     onStatus((status) => …, page.signal);    // now, if a status is known, and on each response
-import { ApiError, follow } from "./api.js";
+//     onStatus((status, gap) => …, page.signal);    // now, if a status is known, and on each response
+import { ApiError } from "./api.js";
+import { follow } from "./follow.js";
 
 const updates = new EventTarget();
 let latest = null;
@@ -12,8 +13,8 @@ let polling = new AbortController();
 export async function pollStatus(everyS) {
   polling.abort();
   polling = new AbortController();
-  const onResponse = (status) => {
-    latest = status;
+  const onResponse = (status, gap) => {
+    latest = [status, gap];
     updates.dispatchEvent(new Event("beat"));
   };
   try {
@@ -29,6 +30,6 @@ export const onStatusError = (listener) => updates.addEventListener("refused", (
 
 /** Call `listener` with each response, until `signal` is aborted. */
 export function onStatus(listener, signal) {
-  if (latest) listener(latest);
-  updates.addEventListener("beat", () => listener(latest), { signal });
+  if (latest) listener(...latest);
+  updates.addEventListener("beat", () => listener(...latest), { signal });
 }

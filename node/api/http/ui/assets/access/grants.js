@@ -3,7 +3,8 @@ import { get } from "../api.js";
 import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { h } from "../dom.js";
 import { picks } from "../editing/picks.js";
-import { tag } from "../parts/badge.js";
+import { follow } from "../follow.js";
+import { tags } from "../parts/badge.js";
 
 export const accessLink = (what, id) => `/ui/access?${new URLSearchParams({ [what]: id })}`;
 export const listLink = (what) => `/ui/access?${new URLSearchParams({ show: what })}`;
@@ -42,7 +43,7 @@ export const grantsOf = (row) => Object.entries(GRANTS).flatMap(([field, { befor
 /** Return a row's grants as tags. */
 export function grantTags(row) {
   const all = grantsOf(row);
-  return all.length ? [all.slice(0, SHOWN).map(tag), all.length > SHOWN && h("span", { class: "faint" }, `and ${all.length - SHOWN} more`)] : h("span", { class: "faint" }, "nothing");
+  return all.length ? tags(all, SHOWN) : h("span", { class: "faint" }, "nothing");
 }
 
 /** Return the grant editor: `fields`, `load(row)`, and `read()` in the API's format. `roles`: include roles. */
@@ -53,10 +54,11 @@ export function grantFields(signal, { roles = false } = {}) {
   let datacenter = selectedDatacenter || "dc1";
 
   // Without permission to list the options, the user can still type a name.
-  for (const [field, { list }] of kinds) {
-    get(list, { signal, quiet: true })
-      .then((found) => fields.get(field).offer(Array.isArray(found) ? found.map((one) => one.Name ?? one.Node) : Object.keys(found)))
-      .catch(() => {});
+  for (const [field, { list, free }] of kinds) {
+    const offer = (found) => fields.get(field).offer(Array.isArray(found) ? found.map((one) => one.Name ?? one.Node) : Object.keys(found));
+    // A field that accepts only its options must know the latest ones.
+    const offering = free ? get(list, { signal, quiet: true }).then(offer) : follow(list, offer, signal, { quiet: true });
+    offering.catch(() => {});
   }
   get("/v1/agent/self", { signal, quiet: true })
     .then(({ Config }) => (datacenter = selectedDatacenter || Config.Datacenter))

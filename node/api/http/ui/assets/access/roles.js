@@ -1,14 +1,12 @@
 // Roles: the list, and an editor for a role's grants.
-import { path, send } from "../api.js";
+import { send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
-import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
-import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";
 
@@ -32,6 +30,7 @@ export async function editRole(page, id) {
   const content = (row) => [row.Name, oneLine(row.Description), grantsOf(row)];
   const mine = draft({
     what: "role",
+    id,
     content,
     current: () => content({ Name: name.read().trim(), Description: description.read().trim(), ...grants.read() }),
     load(row) {
@@ -40,44 +39,30 @@ export async function editRole(page, id) {
       grants.load(row);
     },
   });
-  page.unsaved = mine.edited;
 
   async function save() {
     const row = { Name: name.read().trim(), Description: description.read().trim(), ...grants.read() };
-    if (!id) {
-      const made = await send("PUT", "/v1/acl/role", row);
-      toast(`Role ${made.Name} created`);
-      return go(accessLink("role", made.ID), { replace: true });
-    }
-    await send("PUT", "/v1/batch", [{ Role: { ID: id, ...row }, Index: mine.index() }]);
-    mine.saved();
-    return toast(`Role ${row.Name} saved`);
+    if (id) return mine.save(`Role ${row.Name}`, () => send("PUT", "/v1/batch", [{ Role: { ID: id, ...row }, Index: mine.index() }]));
+    const made = await send("PUT", "/v1/acl/role", row);
+    toast(`Role ${made.Name} created`);
+    go(accessLink("role", made.ID), { replace: true });
   }
 
-  async function remove() {
-    if (!(await confirm(`Delete the role ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true, scope: scopeNote(true) }))) return;
-    try {
-      await send("DELETE", path`/v1/acl/role/${id}`);
-      toast("Role deleted");
-      go(listLink("roles"));
-    } catch (error) {
-      toast(error.message, "bad");
-    }
-  }
+  const remove = mine.deleteButton({
+    name: (row) => row.Name,
+    effect: () => "Tokens that use it lose its permissions immediately.",
+    scope: () => scopeNote(true),
+    write: (row) => send("PUT", "/v1/batch", [{ Verb: "delete", Role: { ID: id }, Index: row.ModifyIndex }]),
+    then: () => go(listLink("roles")),
+  });
 
-  page.title(id ? "Role" : "New role", id && historyButton(() => `role/${mine.row()?.Name}`), id && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
+  page.title(id ? "Role" : "New role", id && [historyButton(() => `role/${mine.row()?.Name}`), remove]);
   const here = h("span", {}, id ? "Role" : "New role");
-  page.root.append(
-    breadcrumbs([[listLink("roles"), "Roles"]], here),
-    mine.element,
-    h("section", { class: "card" }, form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, cancel: () => go(listLink("roles")) })),
-  );
-  if (!id) return undefined;
-  let known = 0;
+  const element = form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, edited: mine.edited, cancel: () => go(listLink("roles")) });
+  page.root.append(breadcrumbs([[listLink("roles"), "Roles"]], here), mine.frame(h("section", { class: "card" }, element)));
+  if (!id) return mine.accept();
   return page.follow("/v1/acl/roles", (rows) => {
     const row = rows.find((one) => one.ID === id) ?? null;
-    if (!row && !mine.row()) throw Object.assign(new Error(`There is no role ${id}.`), { status: 404 });
-    if (known === (known = row?.ModifyIndex ?? -1)) return;
     mine.arrives(row);
     if (row) fill(here, row.Name);
   });

@@ -6,7 +6,7 @@ import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { badge } from "../parts/badge.js";
-import { confirm, dialog } from "../parts/dialog.js";
+import { dialog, mayDiscard } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { ago } from "../parts/format.js";
 import { auditButton } from "../history/audit.js";
@@ -70,46 +70,49 @@ export async function editToken(page, id) {
   const content = (row) => [oneLine(row.Description), grantsOf(row)];
   const mine = draft({
     what: "token",
+    id,
+    recreates: "Saving will create a new one, with another secret.",
     content,
-    current: () => content({ Description: description.read(), ...grants.read() }),
+    current: () => [...content({ Description: description.read(), ...grants.read() }), ...(id ? [] : [ends.read()])],
     load(row) {
       description.input.value = row?.Description ?? "";
       grants.load(row);
     },
   });
-  page.unsaved = mine.edited;
+  let last = {}; // the last version, also after its deletion
+
+  /** Whether the token is still this version. The API has no check-and-set for tokens. */
+  const isStill = async (index) => (await get(path`/v1/acl/token/${id}`)).ModifyIndex === index;
 
   async function save() {
-    const body = { Description: description.read().trim(), ...grants.read() };
-    if (id) {
-      const now = await get(path`/v1/acl/token/${id}`);
-      if (now.ModifyIndex !== mine.index()) throw new Error("Someone else has changed this token. See above.");
-      await send("PUT", path`/v1/acl/token/${id}`, { ...body, Local: now.Local });
-      mine.saved();
-      return toast("Token saved");
+    const body = { Description: description.read().trim(), ...grants.read(), Local: last.Local };
+    if (mine.row()) {
+      return mine.save("Token", async () => {
+        if (!(await isStill(mine.index()))) throw new Error("Someone else has changed this token. See above.");
+        await send("PUT", path`/v1/acl/token/${id}`, body);
+      });
     }
-    const made = await send("PUT", "/v1/acl/token", { ...body, ...(ends.read() && { ExpirationTTL: ends.read() }) });
+    const made = await send("PUT", "/v1/acl/token", { ...body, ExpirationTime: last.ExpirationTime, ExpirationTTL: ends.read() || undefined });
     go(accessLink("token", made.AccessorID), { replace: true }); // not awaited: a view runs until the user leaves it
     return handOver(made);
   }
 
-  async function remove() {
-    const own = mine.row()?.SecretID === token.get();
-    const text = own ? "You are logged in with this token, and will need another one." : "Applications that use it lose access immediately.";
-    if (!(await confirm(`Delete the token ${nameOf(mine.row())}?`, text, "Delete", { danger: true, scope: scopeNote(!mine.row().Local) }))) return;
-    try {
-      await send("DELETE", path`/v1/acl/token/${id}`);
-      if (own) token.set("");
-      toast("Token deleted");
+  const isOwn = (row) => row.SecretID === token.get();
+  const remove = mine.deleteButton({
+    name: nameOf,
+    effect: (row) => (isOwn(row) ? "You are logged in with this token, and will need another one." : "Applications that use it lose access immediately."),
+    scope: (row) => scopeNote(!row.Local),
+    write: async (row) => (await isStill(row.ModifyIndex)) && send("DELETE", path`/v1/acl/token/${id}`),
+    then(row) {
+      if (isOwn(row)) token.set("");
       go(listLink("tokens"));
-    } catch (error) {
-      toast(error.message, "bad");
-    }
-  }
+    },
+  });
 
   async function duplicate() {
+    if (!(await mayDiscard())) return;
     try {
-      const made = await send("PUT", path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(mine.row())}` });
+      const made = await send("PUT", path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(last)}` });
       go(accessLink("token", made.AccessorID));
       await handOver(made);
     } catch (error) {
@@ -122,27 +125,26 @@ export async function editToken(page, id) {
   page.title(
     id ? "Token" : "New token",
     id && auditButton(() => `token/${id}`),
-    id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"),
+    id && !fixed && remove,
     id && !fixed && h("button", { class: "button", type: "button", onclick: duplicate }, icon("copy"), "Duplicate"),
   );
-  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", scope, submit: save, cancel: () => go(listLink("tokens")) });
+  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", scope, submit: save, edited: mine.edited, cancel: () => go(listLink("tokens")) });
   const card = h("section", { class: "card" }, element);
-  page.root.append(breadcrumbs([[listLink("tokens"), "Tokens"]], id || "New token"), mine.element);
-  if (!id) return page.root.append(card);
-  page.root.append(h("div", { class: "editor wide-side" }, card, h("aside", { class: "card facts", "aria-label": "About this token" }, secret, facts)));
+  const about = h("aside", { class: "card facts", "aria-label": "About this token" }, secret, facts);
+  page.root.append(breadcrumbs([[listLink("tokens"), "Tokens"]], id || "New token"), mine.frame(id ? h("div", { class: "editor wide-side" }, card, about) : card));
+  if (!id) return mine.accept();
 
   function tell(row) {
     setScope(scope, !row.Local);
     const term = (name, text) => [h("dt", {}, name), h("dd", {}, text)];
-    const own = row.SecretID === token.get();
-    fill(secret, h("h2", {}, "Secret"), fixed ? h("p", { class: "hint" }, "This token applies to requests that have no token.") : row.SecretID === HIDDEN ? h("p", { class: "hint" }, "Viewing the secret requires acl:write.") : secretField(row.SecretID), own && badge("Your current token", "note"));
+    last = row;
+    fill(secret, h("h2", {}, "Secret"), fixed ? h("p", { class: "hint" }, "This token applies to requests that have no token.") : row.SecretID === HIDDEN ? h("p", { class: "hint" }, "Viewing the secret requires acl:write.") : secretField(row.SecretID), isOwn(row) && badge("Your current token", "note"));
     fill(facts, term("Expires", row.ExpirationTime ? ago(row.ExpirationTime) : "never"), term("Created", ago(row.CreateTime)), row.AuthMethod && term("Auth method", row.AuthMethod));
   }
 
   let known = "";
   await page.follow("/v1/acl/tokens", (rows) => {
     const row = rows.find((one) => one.AccessorID === id) ?? null;
-    if (!row && !mine.row()) throw Object.assign(new Error(`There is no token ${id}.`), { status: 404 });
     const mark = JSON.stringify(row);
     if (mark === known) return;
     known = mark;

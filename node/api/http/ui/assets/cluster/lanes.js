@@ -1,6 +1,6 @@
 // A lane for each server, which shows when it led, followed or was down.
 import { get } from "../api.js";
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { clock } from "../history/lines.js";
 import { eventsOf, periodsOf } from "./periods.js";
 
@@ -50,7 +50,7 @@ export function serverLanes(signal) {
       return [h("b", { dir: "auto" }, Node), h("ol", { class: "lane", "aria-label": Node }, periods.map((one, n) => bar(one, periods[n + 1]?.from ?? end, start, end)))];
     });
     const legend = Object.entries(LABELS).map(([state, label]) => h("li", {}, h("span", { class: `period ${state}` }), label));
-    fill(element, lanes, h("p", { class: "axis faint" }, clock(new Date(start).toISOString()), "now"), h("ul", { class: "legend", "aria-label": "Legend" }, legend));
+    patch(element, lanes, h("p", { class: "axis faint" }, clock(new Date(start).toISOString()), "now"), h("ul", { class: "legend", "aria-label": "Legend" }, legend));
   }
 
   return { element, update };

@@ -1,6 +1,6 @@
 // The pages that create and edit a configuration entry.
 import { path, send } from "../api.js";
-import { isGlobalKind, scopeNote, setScope } from "../datacenters/scope.js";
+import { scopeNote, setScope } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
@@ -9,12 +9,11 @@ import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
-import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { RENAMED, entryField, toJson } from "./entry.js";
 import { FORMS } from "./forms/index.js";
 import { write } from "./forms/paths.js";
-import { KINDS, editable, entryLink, template } from "./kinds.js";
+import { KINDS, editable, entryLink, isGlobalKind, template } from "./kinds.js";
 import { confirmRemovals } from "./removals.js";
 
 const LIST = "/ui/configuration";
@@ -33,48 +32,56 @@ function statusOf(row) {
   return messages.length > 0 && [h("h2", {}, "Status"), h("ul", { class: "hint" }, messages.map((text) => h("li", { dir: "auto" }, text)))];
 }
 
+/** Return valid JSON in the editor's own layout, so that spacing is no change. */
+function normalized(text) {
+  try {
+    return toJson(parsed(text));
+  } catch {
+    return text;
+  }
+}
+
 /** Show an entry. */
 export async function edit(page, kind, name) {
   const editor = entryField(page.signal, { kind, name });
   const side = h("aside", { class: "card facts" }, about(kind));
   const written = (row) => toJson(editable(row));
-  const mine = draft({ what: "entry", content: (row) => [written(row)], current: () => [editor.read()], load: (row) => row && editor.load(written(row)) });
-  page.unsaved = mine.edited;
+  const mine = draft({ what: "entry", id: `${kind}/${name}`, content: (row) => [written(row)], current: () => [normalized(editor.read())], load: (row) => editor.load(written(row)) });
+
+  async function store(entry) {
+    const index = mine.index();
+    const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
+    if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return false;
+    if (!(await send("PUT", `/v1/config?cas=${index}`, entry))) throw new Error("Someone else has changed this entry. See above.");
+    return true;
+  }
 
   async function save() {
     const entry = parsed(editor.read());
     if (entry.Kind !== kind || entry.Name !== name) throw new Error(RENAMED);
-    const index = mine.index();
-    const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
-    if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return;
-    if (!(await send("PUT", `/v1/config?cas=${index}`, entry))) throw new Error("Someone else has changed this entry. See above.");
-    toast(`${labelOf(kind)} ${name} saved`);
-    if (KINDS[kind]?.secrets.length) {
-      for (const secret of KINDS[kind].secrets) write(entry, secret, "");
-      editor.load(toJson(entry));
-    }
-    mine.saved();
+    await mine.save(`${labelOf(kind)} ${name}`, () => store(entry));
+    if (mine.edited() || !KINDS[kind]?.secrets.length) return;
+    const shown = parsed(editor.read());
+    for (const secret of KINDS[kind].secrets) write(shown, secret, "");
+    editor.load(toJson(shown));
+    mine.accept();
   }
 
-  async function remove() {
-    const what = kind === "service-intentions" ? "All intentions with this service as their destination will be deleted." : "The remaining entries and the defaults will apply instead.";
-    if (!(await confirm(`Delete the ${kind} entry ${name}?`, what, "Delete", { danger: true, scope: scopeNote(isGlobalKind(kind)) }))) return;
-    try {
-      await send("DELETE", path`/v1/config/${kind}/${name}`);
-      toast(`${labelOf(kind)} ${name} deleted`);
-      go(LIST);
-    } catch (error) {
-      toast(error.message, "bad");
-    }
-  }
+  const remove = mine.deleteButton({
+    noun: `${kind} entry`,
+    name: () => name,
+    effect: () => (kind === "service-intentions" ? "All intentions with this service as their destination will be deleted." : "The remaining entries and the defaults will apply instead."),
+    scope: () => scopeNote(isGlobalKind(kind)),
+    write: (row) => send("DELETE", path`/v1/config/${kind}/${name}?cas=${row.ModifyIndex}`),
+    then: () => go(LIST),
+  });
 
-  page.title(name, historyButton(() => `${kind}/${name}`), h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
-  const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, cancel: () => go(LIST) });
-  layOut(page, [breadcrumbs([[LIST, "Configuration"]], `${labelOf(kind)} ${name}`), mine.element], element, editor, side);
+  page.title(name, historyButton(() => `${kind}/${name}`), remove);
+  const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, edited: mine.edited, cancel: () => go(LIST) });
+  page.root.append(breadcrumbs([[LIST, "Configuration"]], `${labelOf(kind)} ${name}`), mine.frame(layout(element, editor, side)));
   await page.follow(
     path`/v1/config/${kind}/${name}`,
     (row) => {
-      if (!row && !mine.row()) throw Object.assign(new Error(`There is no ${kind} entry ${name}.`), { status: 404 });
       mine.arrives(row);
       fill(side, about(kind), statusOf(row));
     },
@@ -92,8 +99,8 @@ export async function create(page, query) {
   let untouched = ""; // the template that was last loaded
   const scope = scopeNote(true);
   const isEdited = () => editor.read() !== untouched;
-  let isSaved = false;
-  page.unsaved = () => !isSaved && (isEdited() || (!name.element.hidden && name.read().trim() !== ""));
+  let shownKind = initial;
+  const edited = () => isEdited() || (!name.element.hidden && name.read().trim() !== "");
 
   function loadTemplate(options) {
     const [Kind, Name] = [kind.read(), name.read().trim()];
@@ -101,7 +108,13 @@ export async function create(page, query) {
     editor.load(untouched, options);
   }
 
+  async function chooseKind() {
+    if (!isEdited() || (await confirm("Start over with another kind?", "What you have entered will be lost.", "Start over"))) kindChanged();
+    else kind.input.value = shownKind;
+  }
+
   function kindChanged() {
+    shownKind = kind.read();
     const only = KINDS[kind.read()].name; // some kinds have a fixed name
     if (only || name.element.hidden) name.input.value = only;
     name.element.hidden = Boolean(only);
@@ -122,23 +135,22 @@ export async function create(page, query) {
 
   async function save() {
     const entry = parsed(editor.read());
+    for (const [label, chosen, written] of [["kind", kind.read(), entry.Kind], ["name", name.read().trim(), entry.Name]]) {
+      if (chosen !== written) throw new Error(`The ${label} above is ${chosen}, but the JSON has ${written ?? "none"}. Make them the same.`);
+    }
     if (!(await send("PUT", "/v1/config?cas=0", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
-    isSaved = true;
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
     go(entryLink(entry.Kind, entry.Name), { replace: true });
   }
 
   page.title("New configuration entry");
-  const element = form({ fields: [kind, name, editor], action: "Create", scope, submit: save, cancel: () => go(LIST) });
-  kind.input.addEventListener("change", kindChanged);
+  const element = form({ fields: [kind, name, editor], action: "Create", scope, submit: save, edited, cancel: () => go(LIST) });
+  kind.input.addEventListener("change", chooseKind);
   name.input.addEventListener("input", nameChanged);
-  editor.element.addEventListener("input", () => setScope(scope, isGlobalKind(/"Kind":\s*"([^"]*)"/.exec(editor.read())?.[1]))); // the JSON may name another kind
-  layOut(page, [breadcrumbs([[LIST, "Configuration"]], "New entry")], element, editor, side);
+  page.root.append(breadcrumbs([[LIST, "Configuration"]], "New entry"), layout(element, editor, side));
   kindChanged();
   await editor.known.loaded;
   fill(name.element.querySelector("datalist"), editor.known.services.map((one) => h("option", { value: one })));
 }
 
-function layOut(page, above, element, editor, side) {
-  page.root.append(...above, h("div", { class: "editor wide-side" }, h("section", { class: "card" }, element), h("div", { class: "beside-text" }, editor.verdict, side)));
-}
+const layout = (element, editor, side) => h("div", { class: "editor wide-side" }, h("section", { class: "card" }, element), h("div", { class: "beside-text" }, editor.verdict, side));

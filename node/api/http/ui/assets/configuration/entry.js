@@ -1,5 +1,5 @@
 // The field that edits a configuration entry, as a form or as JSON. Both views edit the same JSON text.
-import { get, send } from "../api.js";
+import { evaluate, get } from "../api.js";
 import { h } from "../dom.js";
 import { checkedText, parsed } from "../editing/checked.js";
 import { choice } from "../parts/form.js";
@@ -18,12 +18,12 @@ async function validate(text, stored) {
   if (!entry.Name) throw Object.assign(new Error("The entry needs a Name."), { status: 0 }); // the user has only just started
   const batch = [{ ConfigEntry: entry }];
   try {
-    await send("PUT", "/v1/batch/check", batch);
+    await evaluate("/v1/batch/check", batch);
   } catch (error) {
     throw Object.assign(error, { message: error.message.replace(/^change 0: /, "") });
   }
   const prefix = `${entry.Kind} '${entry.Name}': `;
-  const warnings = await send("PUT", "/v1/batch/warnings", batch).catch(() => []);
+  const warnings = await evaluate("/v1/batch/warnings", batch).then(({ data }) => data, (error) => [`It could not be checked for warnings: ${error.message}`]);
   return { text: "The server accepts this entry.", warnings: warnings.map((one) => (one.startsWith(prefix) ? one.slice(prefix.length) : one)) };
 }
 

@@ -21,6 +21,9 @@ const counted = (row) => Object.entries(row).filter(([, value]) => Array.isArray
 
 export const summary = (row) => (SUMMARIES[row.Kind] ?? counted)(row).filter(Boolean).join(", ");
 
+/** Whether datacenters with the same primary share the entries of a kind. */
+export const isGlobalKind = (kind) => KINDS[kind]?.isGlobal ?? true;
+
 export const entryLink = (kind, name) => `/ui/configuration?${new URLSearchParams({ kind, name })}`;
 
 /** Return an entry for editing, without what the API adds: its indexes, its status, and some empty objects. */

@@ -1,9 +1,10 @@
 // Asks before a save that removes stored settings.
 import { h } from "../dom.js";
-import { isGlobalKind, scopeNote } from "../datacenters/scope.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { confirm } from "../parts/dialog.js";
 import { plural } from "../parts/format.js";
 import { removedSettings } from "./forms/compare.js";
+import { isGlobalKind } from "./kinds.js";
 
 const VALUE_LENGTH_MAX = 60;
 const shortened = (text) => (text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text);

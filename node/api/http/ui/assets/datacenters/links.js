@@ -1,5 +1,5 @@
 // The cluster view's diagram of the links from this datacenter, with their state, round-trip time and replication lag.
-import { h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { withCommands } from "../mesh/cards.js";
 import { badge, health } from "../parts/badge.js";
 import { ms, plural } from "../parts/format.js";
@@ -34,8 +34,8 @@ function link({ Name }) {
   function update(row) {
     const isUp = row.Link === "up";
     element.className = !isUp ? "bad" : row.ReachableServers < row.Servers ? "warn" : "good";
-    wire.replaceChildren(isUp ? health("passing", `Up, RTT ${ms(row.RoundTripMs)}`) : health("critical", `Down for ${duration(row.DownForMs)}`));
-    facts.replaceChildren(h("p", { class: "faint" }, `${row.ReachableServers} of ${plural(row.Servers, "server")} reachable`), replication(row));
+    patch(wire, isUp ? health("passing", `Up, RTT ${ms(row.RoundTripMs)}`) : health("critical", `Down for ${duration(row.DownForMs)}`));
+    patch(facts, h("p", { class: "faint" }, `${row.ReachableServers} of ${plural(row.Servers, "server")} reachable`), replication(row));
   }
   return { element, update };
 }

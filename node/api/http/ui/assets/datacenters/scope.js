@@ -2,7 +2,6 @@
 import { h } from "../dom.js";
 import { onStatus } from "../status.js";
 
-const LOCAL_KINDS = ["acme-certificate", "exported-services"];
 const list = (names) => new Intl.ListFormat("en").format(names.toSorted());
 
 /** The selected datacenter, and all federated ones. */
@@ -10,8 +9,6 @@ let current = "";
 let names = [];
 /** Each datacenter's primary, if it is known. */
 let primaries = new Map();
-
-export const isGlobalKind = (kind) => !LOCAL_KINDS.includes(kind);
 
 /** Return the datacenters that a write of a global object applies in; "" if that is only the selected one. */
 export function globalScope() {

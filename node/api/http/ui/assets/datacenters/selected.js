@@ -9,5 +9,3 @@ export function inDatacenter(url) {
   if (!selected || /[?&]dc=/.test(url)) return url;
   return url.replace(/^[^#]*/, (start) => `${start}${start.includes("?") ? "&" : "?"}dc=${encodeURIComponent(selected)}`);
 }
-
-export const TRAFFIC_DENIED = "Live traffic of another datacenter requires read access to all services and nodes.";

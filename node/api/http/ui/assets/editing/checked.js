@@ -1,5 +1,6 @@
 // A text area that the server validates as the user types, with the result shown next to it.
 import { fill, h, uid } from "../dom.js";
+import { errorOffset, parseJson } from "../json.js";
 import { plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 
@@ -76,10 +77,9 @@ export function checkedText({ label, lines = 18, validate, value = "", hint }) {
 export function parsed(text) {
   let value;
   try {
-    value = JSON.parse(text);
+    value = parseJson(text);
   } catch (error) {
-    const at = /position (\d+)/.exec(error.message);
-    const place = at ? Number(at[1]) : text.length;
+    const place = errorOffset(text);
     const line = text.slice(0, place).split("\n").length;
     throw Object.assign(new Error(`Line ${line}: invalid JSON. ${error.message.replace(/ in JSON at position.*/, "")}`), { place });
   }

@@ -53,7 +53,7 @@ export function picks(name, label, { noun, value = [], free = false, hint }) {
   draw();
   return {
     name, element, input,
-    read: () => chosen,
+    read: () => [...new Set([...chosen, input.value.trim()].filter(Boolean))], // `valid` adds what is still in the input
     valid: () => !input.value.trim() || add(),
     load(next) {
       chosen = [...next];

@@ -34,11 +34,11 @@ export function ingressBranches(gateway) {
 const certificateSummary = (names) =>
   !names.length ? "Certificate from the mesh CA" : names.length > 2 ? plural(names.length, "certificate") : `Certificate: ${names.join(", ")}`;
 
-/** A terminating gateway has one branch: from its mesh listener to each external service, and on to its endpoints. `traffic` is null until it has loaded. */
-export function egressBranches(gateway, traffic) {
+/** A terminating gateway has one branch: from its mesh listener to each external service, and on to its endpoints. `gap` is that of `traffic`. */
+export function egressBranches(gateway, traffic, gap) {
   const reported = Map.groupBy((traffic?.Sidecars ?? []).filter((one) => one.Service === gateway.Name).flatMap((one) => one.Outside ?? []), (one) => one.Service);
   const calls = Map.groupBy(traffic?.Pairs ?? [], (pair) => pair.Destination);
-  const incomplete = !traffic || Boolean(gateway.Unverified); // some calls may be hidden, so a sum could be too low
+  const incomplete = Boolean(gap || gateway.Unverified); // some calls may be hidden, so a sum could be too low
   const routes = gateway.ExternalServices.map(({ Name, Health }) => {
     const [pairs, states] = [calls.get(Name) ?? [], reported.get(Name) ?? []];
     const endpoints = [...new Set(states.flatMap((state) => state.Places))];

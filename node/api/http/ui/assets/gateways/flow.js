@@ -1,10 +1,10 @@
 // Draws listener → route → service. Each listener is a branch with its routes to the right, or below on a phone.
 //
 // A branch is `{ id, head, routes }`. `head` describes the listener, and `routes` are as in /v1/mesh/gateways.
-import { access, path } from "../api.js";
+import { path } from "../api.js";
 import { entryLink } from "../configuration/kinds.js";
 import { inDatacenter } from "../datacenters/selected.js";
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { tag } from "../parts/badge.js";
 import { filterBar } from "../parts/filters.js";
 import { count, plural, rate } from "../parts/format.js";
@@ -37,6 +37,7 @@ const withoutTraffic = (key, value) => (key === "Traffic" || key === "Unmatched"
 export function flow({ columns, noun }) {
   let branches = [];
   let kinds = new Map();
+  let gap = null;
   let filter = 0;
   const limits = new Map();
   const search = h("input", {
@@ -83,21 +84,21 @@ export function flow({ columns, noun }) {
         card.className = `box listener ${toneOf(head)}`;
         const degraded = isDegraded(head, all);
         renderIfChanged(description, JSON.stringify([head, degraded], withoutTraffic), () => describeHead(head, degraded));
-        fill(figures, head.Traffic && trafficFigures(head.Traffic, head).slice(0, 2));
-        fill(unmatched, head.Unmatched?.RequestsPerSecond > 0 && `${rate(head.Unmatched.RequestsPerSecond)}/s match no route`);
+        patch(figures, head.Traffic && trafficFigures(head.Traffic, head).slice(0, 2));
+        patch(unmatched, head.Unmatched?.RequestsPerSecond > 0 && `${rate(head.Unmatched.RequestsPerSecond)}/s match no route`);
         const key = (route) => JSON.stringify([route, head.Health.Text, servicesOf(route).map((name) => kinds.get(name))], withoutTraffic);
         renderKeyed(routes, shown, key, (route) => createRoute(route, head, kinds));
-        fill(nothing, !shown.length && (all.length ? `None of its ${plural(all.length, noun)} matches.` : `No ${access.cut ? "visible " : ""}${noun}s.`));
+        patch(nothing, !shown.length && (all.length ? `None of its ${plural(all.length, noun)} matches.` : `No ${gap ? "visible " : ""}${noun}s.`));
         more.hidden = shown.length === found.length;
-        fill(more, `Show more (${count(shown.length)} of ${count(found.length)})`);
+        patch(more, `Show more (${count(shown.length)} of ${count(found.length)})`);
       },
     };
   }
 
   return {
     element,
-    update(nextBranches, nextKinds) {
-      [branches, kinds] = [nextBranches, nextKinds];
+    update(...next) {
+      [branches, kinds, gap] = next;
       draw();
     },
   };
@@ -146,7 +147,7 @@ function createRoute(route, head, kinds) {
       element.className = `route ${toneOf(current)}`;
       card.className = `box ${toneOf(current)}`;
       renderIfChanged(state, [isDegraded(current)], () => partBadge(current, isDegraded(current)));
-      fill(figures, current.Traffic && trafficFigures(current.Traffic, { tcp: head.tcp || current.tcp }));
+      patch(figures, current.Traffic && trafficFigures(current.Traffic, { tcp: head.tcp || current.tcp }));
     },
   };
 }

@@ -5,6 +5,7 @@ import { count } from "../parts/format.js";
 import { instanceTable } from "../parts/instances.js";
 import { renderIfChanged } from "../parts/keyed.js";
 import { kindLabel } from "../parts/kinds.js";
+import { none } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { explanation, stateBadge } from "./state.js";
 
@@ -36,16 +37,16 @@ export function meshGatewayPage(page, { Name: name, Kind: kind }) {
     key: (row) => row.Cluster,
     text: clusterName,
     search: false,
-    empty: () => h("p", { class: "faint" }, "No running instance reports a federated datacenter or a peer."),
+    empty: (gap) => none(gap, "No running instance reports a federated datacenter or a peer."),
   });
-  const instances = instanceTable(page, name, { gateway: true, empty: () => h("p", { class: "faint" }, "No instance is visible.") });
+  const instances = instanceTable(page, name, { gateway: true, empty: (gap) => none(gap, "No instance is visible.") });
   fill(
     page.root,
     summary,
     h("section", { class: "view" }, h("h2", {}, "Clusters"), clusters.element),
     h("section", { class: "view" }, h("h2", {}, "Instances"), instances.element),
   );
-  instances.follow((rows, traffic) => traffic && clusters.update(linkedClusters(name, traffic)));
+  instances.follow(({ traffic, trafficGap }) => clusters.update(linkedClusters(name, traffic), trafficGap));
   return ({ Health }) =>
     renderIfChanged(summary, [Health], () => h("div", { class: "gateway-summary" }, h("p", { class: "standing" }, kindLabel(kind), stateBadge(Health)), explanation(Health)));
 }

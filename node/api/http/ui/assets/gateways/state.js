@@ -17,6 +17,9 @@ export const toneOf = (part) => (isFailing(part) ? "bad" : hasErrors(part) ? "wa
 /** Whether a listener or route works, but has errors or a route that fails. */
 export const isDegraded = (part, routes = []) => part.Health.State === "working" && (hasErrors(part) || routes.some((route) => isFailing(route) || hasErrors(route)));
 
+/** Return a gateway's `Health`, which is unknown once its request fails. */
+export const asCurrent = (state, gap) => (gap?.isFailure ? { State: "unknown", Text: gap.text } : state);
+
 export const stateBadge = ({ State }) => health(...(STATES[State] ?? STATES.unknown));
 
 /** Return the badge of a listener or route. */

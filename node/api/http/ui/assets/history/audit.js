@@ -3,7 +3,7 @@ import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
-import { ago } from "../parts/format.js";
+import { ago, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 
 const LIMIT = 50;
@@ -21,10 +21,12 @@ async function show(id) {
     const query = new URLSearchParams({ object: id, limit: LIMIT });
     const { Records, More, Servers } = await get(`/v1/operator/audit-log?${query}`, { quiet: true });
     const isOff = !Servers.some((server) => server.Enabled || server.Unreachable);
+    const unreachable = Servers.filter((server) => server.Unreachable).length;
     fill(
       body,
       h("ol", { "aria-label": "Changes" }, Records.flatMap((record) => (record.Changes ?? [null]).map((change) => item(record, change)))),
-      !Records.length && h("p", { class: "faint" }, isOff ? "The audit log is off. Enable it in the servers' configuration." : "The audit log has no change to this object."),
+      unreachable > 0 && h("p", { class: "faint" }, `The records of ${plural(unreachable, "unreachable server")} are missing.`),
+      !Records.length && !unreachable && h("p", { class: "faint" }, isOff ? "The audit log is off. Enable it in the servers' configuration." : "The audit log has no change to this object."),
       More && h("p", { class: "faint" }, "For older changes, use ", h("code", {}, "lictor audit-log list"), "."),
     );
   } catch (error) {

@@ -43,7 +43,7 @@ function changeLine(entry, change, list) {
       "div", { class: "actions" },
       CanUndo && action(list, "Undo this change", () => offerUndo(ID, object)),
       entry.CanUndo && (hasOthers || !ID) && action(list, "Undo the whole write", () => offerUndo(idOf(entry))),
-      isVersion && action(list, "Restore this version", () => offerRestore({ object }, ID)),
+      isVersion && action(list, "Restore this version", () => offerRestore({ objects: [object] }, ID)),
       restoreFolder(list, ID),
     ),
   ]);
@@ -93,12 +93,13 @@ function foldedLine(entries, isCut, list) {
   return line(cells, () => {
     const shown = entries.flatMap((entry) => entry.Changes.map((change) => [entry, change])).slice(0, FOLDED_SHOWN);
     const justBefore = new Date(Date.parse(oldest.Time) - 1).toISOString();
+    const objects = [...new Set(entries.flatMap((entry) => entry.Changes.map((change) => change.Object)))];
     const canRestore = isBurst && !isCut && oldest.ID && entries.some((entry) => entry.CanUndo);
     return [
       isBurst ? hint("Since ", clock(oldest.Time), " by ", actor(oldest.Actor), isCut && ". It continues on the next page.") : origin(newest),
       h(
         "div", { class: "actions" },
-        canRestore && action(list, "Restore to before these changes", () => offerRestore(name.endsWith("/") ? { prefix: name } : { object: name }, justBefore)),
+        canRestore && action(list, "Restore to before these changes", () => offerRestore({ objects }, justBefore)),
         !isBurst && newest.CanUndo && action(list, "Undo the whole write", () => offerUndo(idOf(newest))),
         restoreFolder(list, newest.ID),
       ),

@@ -1,6 +1,6 @@
 // The history as a list that keeps itself up to date: in its own view, in an object's side panel, and as a timeline.
 import { get } from "../api.js";
-import { fill, h } from "../dom.js";
+import { arrange, h, patch } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
 import { icon } from "../parts/icon.js";
@@ -43,16 +43,17 @@ export function historyList(filters, signal, { pageLink, folder, isTimeline, lim
     const mark = JSON.stringify(result);
     if (mark === shown || signal.aborted) return; // keeps selected text
     shown = mark;
-    if (typeof result === "string") return fill(footer, hint(result));
-    const { Entries, More, NextBefore, Gaps, KeepsValues } = result;
+    if (typeof result === "string") return patch(footer, hint(result));
+    const { Entries, More, NextBefore, Gaps, KeepsValues, Restricted } = result;
     const groups = groupsOf(Entries);
     if (More && groups.at(-1).entries.length > 1) groups.at(-1).isCut = true;
     const next = groups[GROUPS_MAX]?.entries[0];
     const older = next ? next.Index + 1 : NextBefore;
     drawLines(groups.slice(0, GROUPS_MAX));
-    fill(
+    patch(
       footer,
-      !Entries.length && hint("The history has no change that matches."),
+      !Entries.length && hint(Restricted ? "No visible change matches." : "The history has no change that matches."),
+      Restricted && hint("Your token does not see the changes to objects for which it lacks read access."),
       Gaps.filter(({ Until }) => !next || Date.parse(Until) >= Date.parse(next.Time)).map(gap),
       (before || older > 0) && h("div", { class: "actions" }, before && pageButton("Newest", ""), older > 0 && pageButton("Older", older)),
       !KeepsValues && hint("This cluster keeps no old values. For diffs and undo, turn on the new default ", h("code", {}, "history-values"), "."),
@@ -65,7 +66,7 @@ export function historyList(filters, signal, { pageLink, folder, isTimeline, lim
     drawn = new Map(keyed.map(([key, group]) => [key, drawn.get(key) ?? linesOf(group, list)]));
     const wanted = [...drawn.values()].flat();
     for (const item of [...lines.children]) if (!wanted.includes(item)) item.remove();
-    wanted.forEach((item, n) => lines.children[n] === item || lines.insertBefore(item, lines.children[n] ?? null));
+    arrange(lines, wanted);
   }
 
   function pageButton(label, index) {

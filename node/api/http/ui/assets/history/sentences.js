@@ -1,4 +1,5 @@
 // What has happened, as a sentence, for the rows of a timeline. The history's own view lists objects by their keys.
+import { MAINTENANCE_CHECK } from "../parts/badge.js";
 
 const NOUNS = { key: "The key", intention: "The intention", policy: "The policy", role: "The role", token: "The token", setting: "The setting", peering: "The peering", snapshot: "The snapshot" };
 const STATUSES = { passing: "passes", warning: "has a warning from", critical: "fails" };
@@ -11,7 +12,7 @@ function checkSentence({ Action, Node, Instance }, name) {
   const id = name.slice(Node.length + 1);
   if (id === "serfHealth") return Action === "critical" ? `${Node} has failed` : `${Node} ${Action === "passing" ? "is alive" : "has left"}`;
   const subject = Instance ? instanceName(Instance, Node) : Node;
-  if (/^_(node|service)_maintenance/.test(id)) return `${subject} ${Action === "critical" ? "enters" : "leaves"} maintenance mode`;
+  if (MAINTENANCE_CHECK.test(id)) return `${subject} ${Action === "critical" ? "enters" : "leaves"} maintenance mode`;
   return STATUSES[Action] ? `${subject} ${STATUSES[Action]} a health check` : `${subject} had a health check ${Action}`;
 }
 

@@ -1,26 +1,25 @@
 // The panel for creating, editing and deleting an intention.
-import { path, send } from "../api.js";
+import { get, path, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { dialog } from "../parts/dialog.js";
 import { choice, field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
-import { ANY, PAIR, callerOf, effect, ofInstance } from "./rows.js";
+import { auditedServices } from "../traffic/live.js";
+import { ANY, PAIR, callerOf, effect, ofInstance, unenforced, withJwt } from "./rows.js";
 import { permissions } from "./permissions.js";
 import { preview } from "./preview.js";
+import { pairOf } from "./rule.js";
 import { liveVerdicts } from "./verdicts.js";
 
-const nameOf = (name, service) => (name === ANY ? "all services" : service ? `${shownName(service)} (${name})` : shownName(name));
-
 const reference = (name, service) => (service ? `${service}:${name}` : name);
+const sourceReference = (row) => `${row.SourcePeer ? `peer:${row.SourcePeer}/` : ""}${reference(row.SourceName, row.SourceService)}`;
+const destinationReference = (row) => reference(row.DestinationName, row.DestinationService);
 /** Return an intention's ID in the audit log. */
-const idOf = (row) => `intention/${row.SourcePeer ? `peer:${row.SourcePeer}/` : ""}${reference(row.SourceName, row.SourceService)}/${reference(row.DestinationName, row.DestinationService)}`;
-
-/** Return an intention's pair in words: "web → api". */
-export const pairOf = (row) => `${nameOf(row.SourceName, row.SourceService)}${row.SourcePeer ? ` in peer ${row.SourcePeer}` : ""} → ${nameOf(row.DestinationName, row.DestinationService)}`;
+const idOf = (row) => `intention/${sourceReference(row)}/${destinationReference(row)}`;
 
 const VERBS = { allow: "allows the calls", deny: "denies the calls", requests: "decides by request" };
 /** Say that an intention for instances overrides another. */
@@ -59,6 +58,8 @@ export function edit(given, state, live) {
       Description: description.read().trim(),
     };
   };
+  const initial = JSON.stringify(draft());
+  const edited = () => JSON.stringify(draft()) !== initial;
   const others = () => state.intentions.filter((one) => one.ID !== given.ID);
   const closing = new AbortController();
   const verdictsFor = liveVerdicts(() => update(), closing.signal);
@@ -71,41 +72,48 @@ export function edit(given, state, live) {
     rules.element.hidden = action.read() !== "requests";
     const full = { ...given, Action: undefined, Permissions: undefined, ...draft() };
     const same = others().filter((one) => idOf(one) !== idOf(full));
-    fill(overridden, overridesOf(full).map((row) => h("p", { class: "hint" }, icon("warning"), ` ${describeOverride(row)}.`)));
+    const notes = [...overridesOf(full).map((row) => `${describeOverride(row)}.`), auditNote(), withJwt(full) && `Calls are allowed only${withJwt(full)}.`];
+    patch(overridden, notes.filter(Boolean).map((text) => h("p", { class: "hint" }, icon("warning"), ` ${text}`)));
     shown.show(state.intentions, full.SourceName && full.DestinationName ? [...same, full] : state.intentions);
   };
+  const auditNote = () => unenforced({ ...given, Permissions: undefined, ...draft() }, auditedServices(state.traffic));
 
-  const save = async (close) => {
+  async function save(close) {
     const body = draft();
-    if (isNew) await send("POST", "/v1/connect/intentions", body);
+    const name = `Intention ${pairOf(isNew ? body : given)}`;
+    const now = isNew ? null : await reviewed();
+    if (now && now.ModifyIndex === given.ModifyIndex && !edited()) toast(`${name} is already saved: nothing has changed`);
     else {
-      requireSame();
-      await send("PUT", path`/v1/connect/intentions/${given.ID}`, body);
+      if (now) await send("PUT", path`/v1/connect/intentions/${given.ID}`, body);
+      else await send("POST", "/v1/connect/intentions", isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
+      toast(`${name} ${now ? "saved" : "created"}`);
+      if (auditNote()) toast(auditNote(), "warn");
     }
-    toast(isNew ? `Intention ${pairOf(body)} created` : `Intention ${pairOf(given)} saved`);
     close();
-  };
-  const requireSame = () => {
-    const now = state.intentions.find((one) => one.ID === given.ID);
-    if (!now) throw new Error("Someone else has deleted this intention.");
-    if (now.ModifyIndex === known.ModifyIndex) return;
+  }
+
+  /** Return the stored intention, or null. If the user has not been told of that version, throw instead. */
+  async function reviewed() {
+    const now = await get(path`/v1/connect/intentions/${given.ID}`, { missing: true });
+    if (now?.ModifyIndex === known?.ModifyIndex) return now;
     known = now;
-    throw new Error("Someone else has changed this intention. Save again to overwrite their change.");
-  };
+    throw new Error(now ? "Someone else has changed this intention. Save again to overwrite their change." : "Someone else has deleted this intention. Save again to recreate it.");
+  }
 
   const closed = dialog(
     isNew ? "New intention" : pairOf(given),
     (close) => {
       const element = form({
-        fields: [...sides, action, rules, ports, description, { element: h("div", {}, overridden, shown.element), valid: () => true, read: () => null }],
+        fields: [...sides, action, rules, ports, description, { element: h("div", { class: "outlook" }, overridden, shown.element), valid: () => true, read: () => null }],
         action: isNew ? "Create" : "Save",
         scope: scopeNote(true),
         submit: () => save(close),
         cancel: close,
+        edited,
       });
       element.addEventListener("input", update);
       element.addEventListener("change", update);
-      const remove = h("button", { class: "button quiet-danger", type: "button", onclick: () => (close(), ask(given, state)) }, icon("remove"), "Delete");
+      const remove = h("button", { class: "button quiet-danger", type: "button", onclick: async () => (await ask(given, state)) && close() }, icon("remove"), "Delete");
       if (!isNew) element.querySelector(".actions").prepend(remove, historyButton(() => idOf(given)));
       return element;
     },
@@ -119,11 +127,12 @@ export function edit(given, state, live) {
   });
 }
 
-/** Confirm deleting an intention, showing the effect on live calls, then delete it. */
-async function ask(given, state) {
+/** Confirm deleting an intention, showing the effect on live calls, then delete that version. Return whether it was deleted. */
+function ask(opened, state) {
+  const given = state.intentions.find((one) => one.ID === opened.ID) ?? opened;
   const shown = preview(state);
   shown.show(state.intentions, state.intentions.filter((one) => one.ID !== given.ID));
-  await dialog("Delete this intention?", (close) => [
+  return dialog("Delete this intention?", (close) => [
     h("p", {}, h("bdi", {}, pairOf(given)), " will be decided by other intentions that match, or else by the default."),
     form({
       fields: [{ element: shown.element, valid: () => true, read: () => null }],
@@ -132,9 +141,9 @@ async function ask(given, state) {
       scope: scopeNote(true),
       cancel: close,
       submit: async () => {
-        await send("DELETE", path`/v1/connect/intentions/${given.ID}`);
+        await send("PUT", "/v1/batch", [{ Verb: "delete", Intention: { ID: given.ID }, Index: given.ModifyIndex }]);
         toast(`Intention ${pairOf(given)} deleted`);
-        close();
+        close(true);
       },
     }),
   ]);

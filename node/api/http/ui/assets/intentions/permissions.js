@@ -1,15 +1,18 @@
 // A field for `form` that edits an intention's ordered permissions. The first match decides.
 import { fill, h, uid } from "../dom.js";
 import { icon } from "../parts/icon.js";
+import { withJwt } from "./rows.js";
 
 const PATHS = [["PathPrefix", "Path prefix"], ["PathExact", "Exact path"], ["PathRegex", "Path regex"], ["", "Any path"]];
 const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /** Return a permission in a few words: "GET, POST /admin". */
-export function summary({ HTTP = {} }) {
+export function summary(permission) {
+  const { HTTP = {} } = permission;
   const path = HTTP.PathExact ?? (HTTP.PathPrefix && `${HTTP.PathPrefix}…`) ?? (HTTP.PathRegex && `~ ${HTTP.PathRegex}`) ?? "";
   const headers = (HTTP.Header ?? []).map((one) => one.Name).join(", ");
-  return [HTTP.Methods?.join(", "), path, headers && `with ${headers}`].filter(Boolean).join(" ") || "every request";
+  const request = [HTTP.Methods?.join(", "), path, headers && `with ${headers}`].filter(Boolean).join(" ") || "every request";
+  return request + withJwt(permission);
 }
 
 const kindOf = (http) => PATHS.find(([name]) => name && http[name])?.[0] ?? "";
@@ -102,6 +105,7 @@ export function permissions(value = []) {
       path,
       h("div", { class: "methods", role: "group", "aria-label": `Methods of permission ${n + 1}; none chosen: all` }, methods, any),
       http.Header?.length > 0 && h("p", { class: "hint" }, "Only with the headers ", h("bdi", {}, http.Header.map((one) => one.Name).join(", ")), "; this condition is preserved."),
+      withJwt(row) && h("p", { class: "hint" }, `Only${withJwt(row)}; this condition is preserved.`),
     );
   }
 

@@ -1,16 +1,22 @@
 // Previews the effect of a change of intentions on live calls. The node evaluates it as the sidecars would.
-import { sendFiltered } from "../api.js";
-import { fill, h } from "../dom.js";
-import { plural, rate } from "../parts/format.js";
+import { evaluate } from "../api.js";
+import { h, patch } from "../dom.js";
+import { count, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
+import { auditedServices } from "../traffic/live.js";
+import { recordButton } from "./recording.js";
 
 const ROWS_MAX = 6;
 const DEBOUNCE_MS = 200;
-const GROUPS = [
-  ["cut", "bad", "cross", "Blocks live calls"],
-  ["depends", "note", "warning", "May block calls"],
-  ["allowed", "good", "check", "Allows calls that are currently denied"],
-];
+/** New calls can change the effect of the same draft. */
+const REFRESH_MS = 10000;
+/** By `groupOf`: the tone, icon and title. */
+const GROUPS = {
+  cut: ["bad", "cross", "Blocks live calls"],
+  audited: ["note", "warning", "Blocks calls once audit mode ends"],
+  depends: ["note", "warning", "May block calls"],
+  allowed: ["good", "check", "Allows calls that are currently denied"],
+};
 
 const figures = (effect, traffic) => {
   if (effect.Source === "*") return "unknown calls";
@@ -29,56 +35,65 @@ const change = (before, after) => {
   return { Resolve: true, Intentions: after.filter((row) => !before.includes(row)), Delete: before.filter((row) => !kept.has(row)).map((row) => row.ID) };
 };
 
+const groupOf = (effect) => (effect.Effect === "cut" && effect.Audited ? "audited" : effect.Effect);
+
 /**
  * Return a preview: its `element`, and `show(before, after)`, which takes the current and proposed intentions.
  * `state`: the current `{traffic}`.
  */
 export function preview(state) {
-  const element = h("section", { class: "preview", "aria-live": "polite", "aria-label": "Effect on live calls" });
-  const showHint = (...text) => fill(element, h("p", { class: "hint" }, ...text));
-  let latestBody = "";
+  const element = h("section", { class: "preview", "aria-live": "polite", "aria-label": "Effect on live calls", tabindex: 0 });
+  const hint = (...text) => h("p", { class: "hint" }, text);
+  let latest = { body: "", basis: "" };
   let timer = 0;
-  const simulate = async (body) => {
-    let effects, isFiltered;
-    try {
-      ({ data: effects, isFiltered } = await sendFiltered("PUT", "/v1/mesh/simulate", body));
-    } catch (error) {
-      if (body === latestBody) showHint(`Cannot preview the effect on live calls: ${error.message}`);
-      return;
-    }
-    if (body !== latestBody) return;
-    const content = GROUPS.map(([name, ...style]) => [effects.filter((one) => one.Effect === name && !one.Unchecked), style]).filter(([found]) => found.length);
-    const unchecked = effects.filter((one) => one.Unchecked).map((one) => h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), `Calls in ${one.Datacenter} may be affected`), h("p", {}, one.Reason)));
-    if (!effects.length && !isFiltered) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
-    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)), unchecked, isFiltered && incomplete());
-  };
+
+  async function simulate() {
+    const asked = latest;
+    const content = await evaluate("/v1/mesh/simulate", asked.body).then(describe, (error) => hint(`Cannot preview the effect on live calls: ${error.message}`));
+    if (asked.body !== latest.body) return;
+    patch(element, content);
+    element.ariaBusy = false;
+  }
+
+  function describe({ data: effects, gap }) {
+    if (!effects.length && !gap) return hint(icon("check"), " No observed call would be blocked or newly allowed.");
+    const groups = Map.groupBy(effects.filter((one) => !one.Unchecked), groupOf);
+    const unrecorded = new Set(effects.filter((one) => one.Unrecorded).map((one) => one.Destination));
+    return [
+      Object.entries(GROUPS).map(([name, style]) => groups.has(name) && group(...style, groups.get(name), state.traffic)),
+      unrecorded.size > 0 && h("div", { class: "actions" }, [...unrecorded].slice(0, ROWS_MAX).map((service) => recordButton(service, simulate))),
+      effects.filter((one) => one.Unchecked).map((one) => warning(`Calls in ${one.Datacenter} may be affected`, one.Reason)),
+      gap && warning("This preview may be incomplete", `${gap.text} This change may block other calls.`),
+    ];
+  }
+
   return {
     element,
     show(before, after) {
       const body = JSON.stringify(change(before, after));
-      if (body === latestBody) return;
-      latestBody = body;
+      const basis = JSON.stringify([Math.floor(Date.now() / REFRESH_MS), before.map((row) => row.ModifyIndex), ...auditedServices(state.traffic)]);
+      if (body === latest.body && basis === latest.basis) return;
+      if (body !== latest.body) element.ariaBusy = true; // what it shows is about an earlier draft
+      latest = { body, basis };
       clearTimeout(timer);
-      timer = setTimeout(() => simulate(body), DEBOUNCE_MS);
+      timer = setTimeout(simulate, DEBOUNCE_MS);
     },
   };
 }
 
-const incomplete = () =>
-  h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), "This preview may be incomplete"), h("p", {}, "Calls from or to services that your token cannot read are omitted, and this change may block them."));
+const warning = (title, text) => h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), title), h("p", {}, text));
 
-const group = (tone, iconName, title, effects, traffic) =>
+const item = (effect, traffic) =>
   h(
-    "div",
-    { class: `effect ${tone}` },
-    h("h3", {}, icon(iconName), title),
-    h(
-      "ul",
-      {},
-      effects
-        .toSorted((a, b) => b.Calls - a.Calls)
-        .slice(0, ROWS_MAX)
-        .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination), one.Datacenter && ` in ${one.Datacenter}`), h("span", { class: "faint" }, figures(one, traffic)), one.Effect === "depends" && h("p", { class: "hint" }, one.Reason))),
-      effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${plural(effects.length - ROWS_MAX, "more")}`),
-    ),
+    "li",
+    {},
+    h("span", { dir: "auto" }, h("bdi", {}, effect.Source), " → ", h("bdi", {}, effect.Destination), effect.Datacenter && ` in ${effect.Datacenter}`),
+    h("span", { class: "faint" }, figures(effect, traffic)),
+    effect.Effect === "depends" && h("p", { class: "hint" }, effect.Reason),
   );
+
+function group(tone, iconName, title, effects, traffic) {
+  const shown = effects.toSorted((a, b) => b.Calls - a.Calls).slice(0, ROWS_MAX);
+  const more = effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${count(effects.length - ROWS_MAX)} more`);
+  return h("div", { class: `effect ${tone}` }, h("h3", {}, icon(iconName), title), h("ul", {}, shown.map((one) => item(one, traffic)), more));
+}

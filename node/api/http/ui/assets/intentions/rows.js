@@ -9,6 +9,19 @@ export const effect = (row) => (row.Permissions?.length ? "requests" : row.Actio
 /** Return the named ports that an intention is limited to, in words; empty for all. */
 export const onPorts = (row) => (row.Ports?.length ? ` on ${row.Ports.join(", ")}` : "");
 
+/** Return the JWT that an intention or a permission requires, in words; empty if it requires none. */
+export const withJwt = ({ JWT, Action }) => (JWT?.Providers?.length && Action !== "deny" ? ` with a JWT from ${JWT.Providers.map((one) => one.Name).join(" or ")}` : "");
+
+/** Return that an intention's denials have no effect, in words, if its destination is among the `audited` services. */
+export function unenforced(row, audited) {
+  const destination = servicesOf(row)[1];
+  const affected = destination === ANY ? [...audited] : [destination].filter((name) => audited.has(name));
+  const restricts = effect(row) !== "allow" || row.Ports?.length || withJwt(row);
+  return restricts && affected.length && !row.SourcePeer ? notEnforced(affected) : "";
+}
+
+export const notEnforced = (services) => `Denials are not enforced: ${services.join(", ")} ${services.length > 1 ? "are" : "is"} in audit mode.`;
+
 /** Whether an intention names an individual instance, on either side. */
 export const ofInstance = (row) => Boolean(row.SourceService || row.DestinationService);
 

@@ -1,5 +1,5 @@
 // Whether one service may call another. The node decides that with the sidecars' code, and pages only show it.
-import { send } from "../api.js";
+import { evaluate } from "../api.js";
 import { PAIR } from "./rows.js";
 
 const PAIRS_MAX = 1000;
@@ -10,17 +10,20 @@ const EFFECTS = { allowed: "allow", denied: "deny" };
  * Return a verdict for each `[source, destination]`. `change`: the `Intentions` and `Delete` to assume.
  *
  * `overall` is "allow" if all calls pass, "deny" if none does, and otherwise "requests". `decided` is the one of the
- * `intentions` that decides, if any, and `overrides` are those that decide otherwise for some instances.
+ * `intentions` that decides, if any, and `overrides` are those that decide otherwise for some instances. `isPartial`:
+ * the token may not read every intention.
  */
 export async function verdictsOf(pairs, intentions, change = {}) {
   const byId = new Map(intentions.map((row) => [row.ID, row]));
   const rows = [];
   for (let start = 0; start < pairs.length; start += PAIRS_MAX) {
-    rows.push(...(await send("PUT", "/v1/mesh/verdicts", { ...change, Pairs: pairs.slice(start, start + PAIRS_MAX) }, { quiet: true })));
+    const { data, gap } = await evaluate("/v1/mesh/verdicts", { ...change, Pairs: pairs.slice(start, start + PAIRS_MAX) }, { quiet: true });
+    rows.push(...data.map((row) => ({ ...row, gap })));
   }
   return rows.map((row) => ({
     overall: EFFECTS[row.Verdict] ?? "requests",
     isAllowed: row.Allowed,
+    isPartial: Boolean(row.gap?.isHidden),
     decided: byId.get(row.Intention),
     overrides: row.Overrides.map((id) => byId.get(id)).filter(Boolean),
   }));

@@ -1,5 +1,5 @@
 // The key browser: a folder's keys and subfolders, with a recursive search.
-import { get, send } from "../api.js";
+import { read, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
@@ -14,10 +14,18 @@ import { toast } from "../parts/toast.js";
 import { crumbs, folderLink, folderOf, keyLink, ofKey } from "./names.js";
 
 const fold = (text) => text.normalize("NFKC").toLowerCase();
+/** How many keys one request deletes. */
+const BATCH_SIZE = 500;
+
+function shownName(relative, isFound) {
+  if (!relative) return "(the folder's own key)";
+  return isFound ? relative : relative.replace(/(.)\/$/, "$1");
+}
 
 export async function browse(page, folder) {
   const asked = new URLSearchParams(location.search);
   let names = null;
+  let gap = null;
   const locked = new Set();
   let following = null;
   let deep = null; // whether the names are those of everything below, or of this folder
@@ -42,12 +50,16 @@ export async function browse(page, folder) {
     key: (row) => row.name,
     text: (row) => row.name,
     open: (row) => (row.folder ? folderLink(row.name) : keyLink(row.name)),
-    empty: () => (input.value.trim() ? h("p", { class: "nothing" }, "No key matches.") : folder ? empty("This folder is empty", "A folder exists only while it contains keys.") : empty("No keys yet", "Keys hold configuration and locks for your programs: ", h("code", {}, "lictor kv put app/timeout 5s"))),
+    empty() {
+      if (input.value.trim() && !gap) return h("p", { class: "nothing" }, "No key matches.");
+      if (folder) return empty(gap, "This folder is empty", "A folder exists only while it contains keys.");
+      return empty(gap, "No keys yet", "Keys hold configuration and locks for your programs: ", h("code", {}, "lictor kv put app/timeout 5s"));
+    },
   });
   page.title(
     "Keys",
     folder && folderHistoryButton(`key/${folder}`),
-    folder && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete folder"),
+    folder && h("button", { class: "button quiet-danger", type: "button", onclick: () => removeFolder(folder).catch((error) => toast(error.message, "bad")) }, icon("remove"), "Delete folder"),
     h("a", { class: "button primary", href: `/ui/keys?${new URLSearchParams({ new: folder })}` }, icon("add"), "New key"),
   );
   page.root.append(h("div", { class: "list" }, h("div", { class: "bar" }, crumbs(folder), h("div", { class: "search" }, icon("search"), input), found), list.element));
@@ -56,12 +68,12 @@ export async function browse(page, folder) {
     if (!names) return;
     const words = fold(input.value).split(/\s+/).filter(Boolean);
     const shown = names
-      .filter((name) => name !== folder && words.every((word) => fold(name.slice(folder.length)).includes(word)))
-      .map((name) => ({ name, folder: !words.length && name.endsWith("/"), shown: words.length ? name.slice(folder.length) : name.slice(folder.length).replace(/(.)\/$/, "$1") }));
+      .filter((name) => words.every((word) => fold(name.slice(folder.length)).includes(word)))
+      .map((name) => ({ name, folder: !words.length && name !== folder && name.endsWith("/"), shown: shownName(name.slice(folder.length), words.length > 0) }));
     const locks = [...locked];
     for (const row of shown) row.locks = row.folder ? locks.filter((key) => key.startsWith(row.name)).length : Number(locked.has(row.name));
     fill(found, words.length > 0 && `${count(shown.length)} found`);
-    list.update(shown);
+    list.update(shown, gap);
   }
 
   function searched() {
@@ -79,23 +91,12 @@ export async function browse(page, folder) {
     following = new AbortController();
     const signal = AbortSignal.any([page.signal, following.signal]);
     deep = Boolean(input.value.trim());
-    const draws = (data) => {
+    const draws = (data, latestGap) => {
       names = data ?? [];
+      gap = latestGap;
       draw();
     };
     return page.follow(`${ofKey(folder)}?keys${deep ? "" : "&separator=/"}`, draws, { missing: true, signal });
-  }
-
-  async function remove() {
-    const all = (await get(`${ofKey(folder)}?keys`).catch(() => [])).length;
-    if (!(await confirm(`Delete the folder ${folder}?`, `${plural(all, "key")} in it will be deleted. Their locks will be released.`, "Delete", { danger: true, scope: scopeNote(false) }))) return;
-    try {
-      await send("DELETE", `${ofKey(folder)}?recurse`);
-      toast(`Folder ${folder} deleted`);
-      go(folderLink(folderOf(folder)));
-    } catch (error) {
-      toast(error.message, "bad");
-    }
   }
 
   const lock = (rows) => {
@@ -104,4 +105,21 @@ export async function browse(page, folder) {
     draw();
   };
   await Promise.all([watch(), page.follow("/v1/internal/ui/locks", lock)]);
+}
+
+/** Delete exactly the keys that the user confirms. One that is created meanwhile stays. */
+async function removeFolder(folder) {
+  const { data, gap } = await read(`${ofKey(folder)}?keys`, { missing: true });
+  const keys = data ?? [];
+  if (!keys.length) throw new Error(gap?.text ?? `The folder ${folder} has no keys.`);
+  const effect = [`${plural(keys.length, "key")} in it will be deleted. Their locks will be released.`, gap && ` ${gap.text} Any other key stays.`];
+  if (!(await confirm(`Delete the folder ${folder}?`, effect, "Delete", { danger: true, scope: scopeNote(false) }))) return;
+  for (let done = 0; done < keys.length; done += BATCH_SIZE) {
+    const batch = keys.slice(done, done + BATCH_SIZE).map((Key) => ({ Verb: "delete", KV: { Key } }));
+    await send("PUT", "/v1/batch", batch).catch((error) => {
+      throw new Error(done ? `Only ${count(done)} of ${plural(keys.length, "key")} were deleted: ${error.message}` : error.message);
+    });
+  }
+  toast(`${plural(keys.length, "key")} in ${folder} deleted`);
+  go(folderLink(folderOf(folder)));
 }

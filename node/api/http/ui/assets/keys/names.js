@@ -7,8 +7,8 @@ export const ofKey = (key) => `/v1/kv/${encodeURIComponent(key)}`;
 export const folderLink = (folder) => (folder ? `/ui/keys?${new URLSearchParams({ in: folder })}` : "/ui/keys");
 export const keyLink = (key) => `/ui/keys?${new URLSearchParams({ key })}`;
 
-/** The folder that a key or folder is in: "a/b/c" → "a/b/", "a/b/" → "a/". */
-export const folderOf = (key) => key.slice(0, key.lastIndexOf("/", key.length - 2) + 1);
+/** The folder that a key or folder is in: "a/b/c" → "a/b/", "a/b/" → "a/", "/" → "". */
+export const folderOf = (key) => key.slice(0, key.slice(0, -1).lastIndexOf("/") + 1);
 
 /** Return the breadcrumbs for a folder or key. */
 export function crumbs(name) {

@@ -2,8 +2,8 @@
 import { get, path, send } from "../api.js";
 import { globalScope, scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
-import { effect, locate, sourceOf } from "../intentions/rows.js";
-import { pairOf } from "../intentions/editor.js";
+import { effect, locate, sourceOf, withJwt } from "../intentions/rows.js";
+import { pairOf } from "../intentions/rule.js";
 import { summary } from "../intentions/permissions.js";
 import { verdictsOf } from "../intentions/verdicts.js";
 import { badge } from "../parts/badge.js";
@@ -14,6 +14,7 @@ import { isAudited } from "./figures.js";
 
 const REPORT_DELAY_MS = 15000;
 const allowed = new Map();
+const pending = new Set();
 
 const targetName = (service, port) => (port ? `port ${port} of ${service}` : service);
 const granted = () => h("p", { class: "granted" }, badge("Allowed, starting with the next call", "good"));
@@ -29,23 +30,25 @@ export function allowButton(calls) {
   if (Date.now() - (allowed.get(pair) ?? 0) < REPORT_DELAY_MS) return granted();
   const onClick = async (event) => {
     const button = event.currentTarget;
-    button.disabled = true;
+    if (pending.has(pair)) return;
+    pending.add(pair);
     try {
-      if (!(await allow(Source, Destination, port))) return;
+      const written = await allow(Source, Destination, port);
+      if (!written) return;
       allowed.set(pair, Date.now());
-      toast(`${Source} may call ${target}`);
+      toast(`${Source} may call ${target}${withJwt(written)}`);
       button.replaceWith(granted());
     } catch (error) {
       toast(error.message, "bad");
     } finally {
-      button.disabled = false;
+      pending.delete(pair);
     }
   };
   const label = `Allow ${Source} to call ${target}`;
   return h("button", { class: "button primary allow", type: "button", title: label, onclick: onClick }, icon("check"), h("span", { dir: "auto" }, label));
 }
 
-/** Allow a pair, or only its named `port`, by the intentions as they are now, since a sidecar's report may be stale. Return whether it is allowed. */
+/** Allow a pair, or only its named `port`, by the intentions as they are now, since a sidecar's report may be stale. Return the intention that was written, or false. */
 async function allow(source, destination, port) {
   const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
   const rows = await read();
@@ -55,7 +58,10 @@ async function allow(source, destination, port) {
   const obstacle = [...overrides, ...assumed.overrides].find((row) => effect(row) !== "allow");
   if (obstacle) throw new Error(`The intention ${pairOf(obstacle)} decides these calls for one instance. Change it in Intentions.`);
   if (matching?.Ports && (!port || effect(matching) === "deny")) throw new Error(`The intention ${pairOf(matching)} is limited to named ports. Change them in Intentions.`);
-  if (matching && effect(matching) === "allow" && (!matching.Ports || matching.Ports.includes(port))) return true;
+  if (matching && effect(matching) === "allow" && (!matching.Ports || matching.Ports.includes(port))) {
+    toast(`Nothing was written: the intention ${pairOf(matching)} already allows these calls${withJwt(matching)}. If they still fail, see lictor why.`, "warn");
+    return false;
+  }
   const exact = matching?.SourceName === locate(source).service && matching.DestinationName === destination ? matching : null;
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.
   const overridden = exact?.Action === "deny" ? await deciding({ Delete: [exact.ID] }) : matching;
@@ -71,7 +77,7 @@ async function allow(source, destination, port) {
   // Both requests fail if the pair's intention was changed concurrently.
   if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);
   else await send("POST", "/v1/connect/intentions", body);
-  return true;
+  return body;
 }
 
 /** Explain why a pair is not simply allowed; return false. */

@@ -48,14 +48,14 @@ export const isGroup = (id) => id.startsWith(GROUP_PREFIX);
 
 /**
  * Return `{ nodes, edges, idle }`. A node is `{ id, name, members }`; an edge is `{ id, from, to, pairs }`; `idle` are
- * services without calls. `focus`: the id of a node, or "".
+ * services without calls. `focus`: the id of a node, or "". `called`: services that have calls which no pair shows.
  */
-export function compose(services, pairs, focus = "") {
-  const active = new Set(pairs.flatMap((pair) => [pair.Source, pair.Destination]));
+export function compose(services, pairs, focus = "", called = []) {
+  const active = new Set([...pairs.flatMap((pair) => [pair.Source, pair.Destination]), ...called]);
   const idle = services.filter((name) => !active.has(name));
   const inFocus = focusPredicate(active, pairs, focus);
   const shown = focus ? pairs.filter((pair) => inFocus(pair.Source) || inFocus(pair.Destination)) : pairs;
-  const names = [...new Set(shown.flatMap((pair) => [pair.Source, pair.Destination]))].sort();
+  const names = [...new Set([...shown.flatMap((pair) => [pair.Source, pair.Destination]), ...(focus ? [] : called)])].sort();
   if (focus && !isGroup(focus) && !names.includes(focus)) names.push(focus);
   const groups = assignGroups(names, shown, focus ? inFocus : () => false);
   const nodes = new Map();

@@ -3,7 +3,7 @@
 //
 // Elements are reused between updates, so focus, hover and line animations are preserved. The graph is a single tab
 // stop: the arrow keys move between cards, and Enter selects one.
-import { fill, h, s, set } from "../dom.js";
+import { fill, h, patch, s, set } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { icon } from "../parts/icon.js";
 import { share } from "../parts/format.js";
@@ -281,7 +281,7 @@ export function graph({ select, signal }) {
     const [left, top] = card.vertical ? middle.toReversed() : middle;
     const label = labelOf(figures, card);
     set(item.label, { transform: card.vertical ? TRANSPOSE : null });
-    fill(item.label, label.map((text, n) => s("tspan", { x: left, y: top + 4 + (n - (label.length - 1) / 2) * LABEL_LINE_HEIGHT }, text)));
+    patch(item.label, label.map((text, n) => s("tspan", { x: left, y: top + 4 + (n - (label.length - 1) / 2) * LABEL_LINE_HEIGHT }, text)));
   }
 
   function onClick(event) {

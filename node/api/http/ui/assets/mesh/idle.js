@@ -1,12 +1,12 @@
 // The lists below the graph: the services without calls, and those whose calls nobody reports.
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { count, plural } from "../parts/format.js";
 import { KIND_NAMES } from "../parts/kinds.js";
 import { isOutage, unreportedServices } from "./figures.js";
 
 /** Return `{ elements, update }`. `update` takes the services that are not in the graph. */
 export function idleLists() {
-  const [idle, unreported] = [serviceList("without calls"), serviceList("whose calls are not reported")];
+  const [idle, unreported] = [serviceList((gap) => (gap ? "without visible calls" : "without calls")), serviceList(() => "whose calls are not reported")];
   return {
     elements: [idle.element, unreported.element],
     update(names, traffic, options) {
@@ -20,21 +20,21 @@ export function idleLists() {
   };
 }
 
-function serviceList(description) {
+function serviceList(describe) {
   const element = h("details", { class: "idle", hidden: true });
   let drawn = "";
-  function update(names, { problems, kinds, open }) {
+  function update(names, { problems, kinds, gap, open }) {
     element.hidden = !names.length;
     element.open ||= open;
     const listed = new Set(names);
     const failing = new Set(problems.filter((one) => isOutage(one) && listed.has(one.Service)).map((one) => one.Service));
-    const signature = [...failing, "", ...names, ...kinds].join("\n");
+    const signature = [...failing, describe(gap), ...names, ...kinds].join("\n");
     if (drawn === signature) return;
     drawn = signature;
     const link = (name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name, kinds.has(name) && ` (${KIND_NAMES[kinds.get(name)]})`);
-    fill(
+    patch(
       element,
-      names.length > 0 && h("summary", {}, `${plural(names.length, "service")} ${description}`, failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
+      names.length > 0 && h("summary", {}, `${plural(names.length, "service")} ${describe(gap)}`, failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
       h("p", {}, [...new Set([...failing, ...names])].map(link)),
     );
   }

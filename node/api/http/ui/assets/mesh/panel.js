@@ -7,6 +7,7 @@ import { badge, health } from "../parts/badge.js";
 import { ago, count, ms, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
+import { none } from "../parts/states.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
 import { byteRate, formatErrorRate, formatLoad, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
@@ -63,7 +64,7 @@ export function pairPanel(pair, samples) {
 }
 
 /** Details of a service or group: its callers and callees. */
-export function nodePanel(node, pairs, status, { select, focus, focused }) {
+export function nodePanel(node, pairs, status, { select, focus, focused, gap }) {
   const members = new Set(node.members);
   const callers = pairs.filter((pair) => members.has(pair.Destination) && !members.has(pair.Source));
   const callees = pairs.filter((pair) => members.has(pair.Source) && !members.has(pair.Destination));
@@ -77,7 +78,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
             h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isBlocked(pair) ? "rejected" : formatLoad(total([pair])))),
           ),
         )
-      : h("p", { class: "faint" }, emptyText),
+      : none(gap, emptyText),
   ];
   const button = h("button", { class: "button small", type: "button", onclick: () => focus(focused ? "" : node.id) }, icon("focus"), focused ? "Show all services" : isGroup(node.id) ? "Expand group" : "Show only its neighbours");
   return [

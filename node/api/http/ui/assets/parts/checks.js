@@ -28,7 +28,14 @@ export const checkList = (checks) =>
 export const metadata = (meta) =>
   Object.entries(meta ?? {}).filter(([, value]) => value !== "").map(([name, value]) => [h("dt", { dir: "auto" }, name), h("dd", { dir: "auto" }, value)]);
 
-/** Return a sidecar's state as badges; `sidecar` is a row of `/v1/mesh/traffic`, undefined where there is none, null if unknown. */
+/** Return an instance's row of `/v1/mesh/traffic`; undefined if it has no sidecar, and null if that is unknown. `checks`: its node's. */
+export function sidecarOf(traffic, gap, { node, id, checks }) {
+  const isAgentDown = traffic?.Silent.includes(node) || checks.some((one) => one.CheckID === "serfHealth" && one.Status === "critical");
+  if (isAgentDown || gap?.isFailure) return null; // the last report would still say that it is ready
+  return traffic?.Sidecars.find((one) => one.Node === node && one.Instance === id) ?? (gap ? null : undefined);
+}
+
+/** Return a `sidecarOf` as badges. */
 export function sidecarBadge(sidecar) {
   if (!sidecar) return h("span", { class: "faint" }, sidecar === null ? "unknown" : "none");
   const state = sidecar.Trouble ? badge("Error", "bad") : sidecar.Connected === false ? badge("Not connected", "warn") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");

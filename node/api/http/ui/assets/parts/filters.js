@@ -1,5 +1,5 @@
 // A table's mutually exclusive filters: a row of buttons, or a dropdown if there are many.
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { count } from "./format.js";
 
 const BUTTONS = 6;
@@ -14,7 +14,7 @@ function row(titles, choose) {
     update: (chosen, counts) =>
       buttons.forEach((button, n) => {
         button.setAttribute("aria-pressed", String(n === chosen));
-        fill(button.lastChild, count(counts[n]));
+        patch(button.lastChild, count(counts[n]));
       }),
   };
 }
@@ -27,7 +27,7 @@ function list(titles, choose) {
     element,
     update(chosen, counts) {
       options.forEach((option, n) => {
-        fill(option, `${titles[n]} (${count(counts[n])})`);
+        patch(option, `${titles[n]} (${count(counts[n])})`);
         option.hidden = option.disabled = n > 0 && n !== chosen && !counts[n];
       });
       element.value = chosen;

@@ -12,6 +12,7 @@
 //       cancel: close,
 //     })
 import { fill, h, uid } from "../dom.js";
+import { guard } from "../editing/guard.js";
 
 /** Return a field for `form`. `suggestions`: autocomplete values. */
 export function field(name, label, options = {}) {
@@ -74,8 +75,13 @@ export function choice(name, label, { options, value, hint }) {
   return { name, element, input: inputs[0], read: () => inputs.find((one) => one.checked)?.value, valid: () => true };
 }
 
-/** Return a form's element. `submit` gets the values by name; an error it throws is shown above the buttons, like `scope`, a `scopeNote`. */
-export function form({ fields, action, submit, cancel, scope, danger = false }) {
+/**
+ * Return a form's element. `submit` gets the values by name; an error it throws is shown above the buttons, like `scope`,
+ * a `scopeNote`. `edited` returns whether there are unsaved changes; by default, whether a field has changed.
+ */
+export function form({ fields, action, submit, cancel, scope, edited, danger = false }) {
+  const typed = () => JSON.stringify(fields.map((one) => one.read()));
+  const initial = typed();
   const problem = h("p", { class: "problem", role: "alert" });
   const button = h("button", { class: `button ${danger ? "danger" : "primary"}`, type: "submit" }, action);
   const onSubmit = async (event) => {
@@ -92,7 +98,7 @@ export function form({ fields, action, submit, cancel, scope, danger = false }) 
       button.disabled = false;
     }
   };
-  return h(
+  const element = h(
     "form",
     { class: "form", novalidate: true, onsubmit: onSubmit },
     fields.map((one) => one.element),
@@ -100,4 +106,6 @@ export function form({ fields, action, submit, cancel, scope, danger = false }) 
     problem,
     h("div", { class: "actions" }, cancel && h("button", { class: "button", type: "button", onclick: () => cancel() }, "Cancel"), button),
   );
+  guard(element, edited ?? (() => typed() !== initial));
+  return element;
 }

@@ -1,8 +1,10 @@
 // The instances of a service or gateway, with a details panel for each.
 import { path } from "../api.js";
-import { fill, h } from "../dom.js";
-import { health, tag, worst } from "./badge.js";
-import { instanceDetails, sidecarBadge } from "./checks.js";
+import { h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
+import { followTraffic } from "../traffic/live.js";
+import { asKnown, health, tag, worst } from "./badge.js";
+import { instanceDetails, sidecarBadge, sidecarOf } from "./checks.js";
 import { dialog } from "./dialog.js";
 import { address, ago } from "./format.js";
 import { table } from "./table.js";
@@ -13,7 +15,7 @@ const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
 const instanceName = ({ ID, Meta }) => (Meta?.["pod-name"] && Meta["k8s-namespace"] ? `pod ${Meta["k8s-namespace"]}/${Meta["pod-name"]}` : ID);
 
 /** A proxy's health check lags behind its disconnection. */
-const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(worst(row.Checks)));
+const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(asKnown(worst(row.Checks), row.gap)));
 
 /** Return an instance's checks, and those of its sidecar that fail for another reason. `lictor health` counts them too. */
 function checksOf({ Node, Service, Checks }, proxies) {
@@ -23,15 +25,15 @@ function checksOf({ Node, Service, Checks }, proxies) {
 }
 
 /**
- * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
- * and the mesh traffic, each null until it has loaded, and whether the token may not read the traffic.
+ * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with `{ rows, rowsGap,
+ * traffic, trafficGap }`: the instances and the mesh traffic, each null until it has loaded, and their gaps.
  * `gateway`: the instances are their own proxies.
  */
 export function instanceTable(page, service, { empty, gateway = false }) {
   let rows = null;
   let proxies = [];
   let traffic = null;
-  let isDenied = false;
+  const gaps = { rows: NOT_LOADED, proxies: gateway ? null : NOT_LOADED, traffic: NOT_LOADED };
   let opened = null;
   const key = (row) => `${row.Node.Node} ${row.Service.ID}`;
   const instances = table({
@@ -59,22 +61,29 @@ export function instanceTable(page, service, { empty, gateway = false }) {
     dialog(row.Service.ID, () => content, { side: true }).then(() => (opened = null));
   }
 
+  function describe(row) {
+    const sidecar = sidecarOf(traffic, gaps.traffic, { node: row.Node.Node, id: row.Service.ID, checks: row.Checks });
+    // A visible instance has all its own checks. Those of its sidecar may be hidden, but it reports its state too.
+    const isSidecarKnown = gaps.proxies?.isHidden && (sidecar === undefined || sidecar?.Ready);
+    const gap = (!gaps.rows?.isHidden && gaps.rows) || (!isSidecarKnown && gaps.proxies);
+    return { ...row, Checks: checksOf(row, proxies), sidecar, gap };
+  }
+
   function draw(onChange) {
-    if (!rows) return onChange(null, traffic, isDenied);
-    const all = rows.map((row) => ({ ...row, Checks: checksOf(row, proxies), sidecar: isDenied ? null : traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
-    instances.update(all);
+    const all = rows && rows.map(describe);
+    if (all) instances.update(all, gaps.rows);
     const current = opened && all.find((row) => key(row) === opened.key);
-    if (current) fill(opened.content, instanceDetails(current, current.sidecar));
-    onChange(all, traffic, isDenied);
+    if (opened) patch(opened.content, current ? instanceDetails(current, current.sidecar) : h("p", {}, "This instance is no longer listed."));
+    onChange({ rows: all, rowsGap: gaps.rows, traffic, trafficGap: gaps.traffic });
   }
 
   return {
     element: instances.element,
     follow: (onChange) =>
       Promise.all([
-        page.follow(path`/v1/health/service/${service}`, (data) => ((rows = data), draw(onChange))),
-        !gateway && page.follow(path`/v1/health/connect/${service}`, (data) => ((proxies = data), draw(onChange))),
-        page.follow("/v1/mesh/traffic", (data) => ((traffic = data), draw(onChange)), gateway ? {} : { onRemoteDenied: () => ((traffic = null), (isDenied = true), draw(onChange)) }),
+        page.follow(path`/v1/health/service/${service}`, (...latest) => (([rows, gaps.rows] = latest), draw(onChange))),
+        !gateway && page.follow(path`/v1/health/connect/${service}`, (...latest) => (([proxies, gaps.proxies] = latest), draw(onChange))),
+        followTraffic(page, (...latest) => (([traffic, gaps.traffic] = latest), draw(onChange))),
       ]),
   };
 }

@@ -22,4 +22,4 @@ export const serviceLink = (name, kind) => (isGateway(kind) ? path`/ui/gateways/
 
 /** Call `onKinds` with a Map from service name to kind, now and periodically. */
 export const followKinds = (page, onKinds) =>
-  page.follow("/v1/internal/ui/service-kinds", (kinds) => onKinds(new Map(Object.entries(kinds))), { block: false, everyS: 10, onRemoteDenied: () => onKinds(new Map()) });
+  page.follow("/v1/internal/ui/service-kinds", (kinds) => onKinds(new Map(Object.entries(kinds ?? {}))), { block: false, everyS: 10, optional: true });

@@ -11,11 +11,11 @@
 //       text: (row) => `${row.Key} ${row.Flags}`,     // the searchable text
 //       open: (row) => path`/ui/keys/${row.Key}`,     // the row's link, or a function that opens it
 //       filters: [["Failing", (row) => row.bad]],     // buttons beside the search; a list if there are many
-//       empty: () => empty("No keys yet", "…"),
+//       empty: (gap) => empty(gap, "No keys yet", "…"),
 //     });
 //     page.root.append(shown.element);
-//     shown.update(rows);
-import { fill, h, uid } from "../dom.js";
+//     shown.update(rows, gap);
+import { arrange, fill, h, patch, uid } from "../dom.js";
 import { filterBar } from "./filters.js";
 import { count } from "./format.js";
 import { icon } from "./icon.js";
@@ -26,9 +26,10 @@ const foldCase = (text) => text.normalize("NFKC").toLowerCase();
 
 export function table({ label, columns, key, text, open, filters = [], empty, search = true }) {
   const params = new URLSearchParams(location.search);
-  const rendered = new Map();
+  let rendered = new Map();
   const texts = new WeakMap();
   let rows = null;
+  let gap = null;
   let limit = CHUNK;
   let sortColumn = 0;
   let descending = false;
@@ -52,8 +53,8 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     ),
   );
   const body = h("tbody", { onkeydown: onKeyDown });
-  const grid = h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, heads)), body);
-  const more = h("button", { class: "button more", type: "button", onclick: showMore });
+  const grid = h("table", { "aria-label": label, hidden: true }, h("thead", {}, h("tr", {}, heads)), body);
+  const more = h("button", { class: "button more", type: "button", hidden: true, onclick: showMore });
   const nothing = h("div", {});
   const bar = h(
     "div",
@@ -98,7 +99,8 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     return texts.get(row);
   }
 
-  function draw() {
+  /** `isUpdate`: the rows have changed, and not the user's choices. */
+  function draw(isUpdate = false) {
     if (!rows) return;
     const words = foldCase(input.value).split(/\s+/).filter(Boolean);
     const matching = words.length ? rows.filter((row) => words.every((word) => textOf(row).includes(word))) : rows;
@@ -111,55 +113,48 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     }
     heads.forEach((head, n) => head.setAttribute("aria-sort", n === sortColumn && by ? (descending ? "descending" : "ascending") : "none"));
     show.update(filterIndex, [matching.length, ...filters.map(([, wanted]) => matching.filter(wanted).length)]);
-    renderRows(chosen.slice(0, limit));
+    const visible = chosen.slice(0, limit);
+    renderRows(isUpdate && body.matches(":hover") ? inShownOrder(visible) : visible);
     more.hidden = chosen.length <= limit;
     fill(more, `Show more (${count(chosen.length)} total)`);
     fill(found, words.length ? `${count(chosen.length)} found` : "");
     grid.hidden = !chosen.length;
     bar.hidden = !rows.length;
-    fill(nothing, !rows.length ? empty?.() : !chosen.length && h("p", { class: "nothing" }, "Nothing matches. ", clear()));
+    patch(nothing, !rows.length ? empty?.(gap) : !chosen.length && h("p", { class: "nothing" }, gap ? "Nothing visible matches. " : "Nothing matches. ", clear()));
   }
 
   const clear = () =>
     h("button", { class: "link", type: "button", onclick: () => ((input.value = ""), applyFilters(0), input.focus()) }, "Show all");
 
-  /** Render these rows, reusing unchanged ones and preserving focus. */
+  /** Rows that are sorted by a changing figure stay in place while the user points at them. */
+  function inShownOrder(wanted) {
+    const byKey = new Map(wanted.map((row) => [String(key(row)), row]));
+    const shown = [...body.children].map((line) => byKey.get(line.dataset.key));
+    return shown.length === wanted.length && shown.every(Boolean) ? shown : wanted;
+  }
+
+  /** Render these rows. A row keeps its element, and is patched only if it has changed. */
   function renderRows(wanted) {
-    const focus = body.contains(document.activeElement) ? document.activeElement.closest("tr")?.dataset.key : null;
-    const visibleKeys = new Set();
-    let before = body.firstChild;
+    const before = rendered;
+    rendered = new Map();
     for (const row of wanted) {
       const name = String(key(row));
       const signature = JSON.stringify(row);
-      let line = rendered.get(name);
-      if (line?.signature !== signature) {
-        const created = { signature, element: createRow(row, name) };
-        if (line) {
-          if (before === line.element) before = created.element;
-          line.element.replaceWith(created.element);
-        }
-        rendered.set(name, (line = created));
-      }
-      visibleKeys.add(name);
-      if (line.element === before) before = before.nextSibling;
-      else body.insertBefore(line.element, before);
+      const line = before.get(name);
+      if (line && line.signature !== signature) patch(line.element, cellsOf(row));
+      rendered.set(name, { signature, element: line?.element ?? h("tr", { data: { key: name } }, cellsOf(row)) });
     }
-    for (const [name, line] of rendered) {
-      if (visibleKeys.has(name)) continue;
-      line.element.remove();
-      rendered.delete(name);
-    }
-    if (focus && !body.contains(document.activeElement)) rendered.get(focus)?.element.querySelector("a, button")?.focus();
+    for (const [name, line] of before) if (!rendered.has(name)) line.element.remove();
+    arrange(body, [...rendered.values()].map((line) => line.element));
   }
 
-  function createRow(row, name) {
-    const cells = columns.map((column, n) => {
+  function cellsOf(row) {
+    return columns.map((column, n) => {
       const content = column.cell(row);
       if (n || !open) return h(n ? "td" : "th", { scope: n ? null : "row", class: cellClass(column), dir: "auto" }, content);
       const target = typeof open(row) === "string" ? { href: open(row) } : { href: "#", onclick: (event) => (event.preventDefault(), open(row)()) };
       return h("th", { scope: "row", class: cellClass(column) }, h("a", { ...target, class: "row", dir: "auto" }, content));
     });
-    return h("tr", { data: { key: name } }, cells);
   }
 
   function onKeyDown(event) {
@@ -180,10 +175,11 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
 
   return {
     element,
-    /** Replace the rows. */
-    update(next) {
+    /** Replace the rows. `nextGap`: what they lack; see gaps.js. */
+    update(next, nextGap = null) {
       rows = next;
-      draw();
+      gap = nextGap;
+      draw(true);
     },
   };
 }

@@ -1,6 +1,6 @@
 // Calls as their callers count them: by subset, route and instance for one service, and by Kubernetes Service.
-import { ApiError, follow, path } from "../api.js";
-import { fill, h } from "../dom.js";
+import { path } from "../api.js";
+import { h, patch } from "../dom.js";
 import { ERROR_CLASSES, errorStatus, shortMs } from "../mesh/figures.js";
 import { shownName } from "../parts/accounts.js";
 import { rate, share } from "../parts/format.js";
@@ -45,6 +45,8 @@ export function serviceBreakdown(page, service) {
   const element = h("section", { class: "view", "aria-label": "Breakdown", hidden: true }, h("h2", {}, "Breakdown"), scope, gaps, tables.map((one) => one.element));
 
   function update(breakdown) {
+    element.hidden = !breakdown; // a datacenter may deny the token; the page works without it
+    if (!breakdown) return;
     const { Subsets, Uncounted, Silent } = breakdown;
     for (const one of tables) {
       const rows = breakdown[one.field];
@@ -52,19 +54,10 @@ export function serviceBreakdown(page, service) {
     }
     const lines = Uncounted.map((one) => `Not counted: ${shownName(one.Service)}, because ${one.Text}.`);
     if (Silent.length) lines.push(`No report from the agents of ${Silent.join(", ")}.`);
-    fill(gaps, lines.map((line) => h("li", {}, line)));
+    patch(gaps, lines.map((line) => h("li", {}, line)));
     gaps.hidden = !lines.length;
     element.hidden = !Subsets.length && !Uncounted.length;
   }
 
-  async function poll() {
-    try {
-      await follow(path`/v1/mesh/breakdown/${service}`, update, page.signal, { block: false, everyS: 2 });
-    } catch (error) {
-      if (!(error instanceof ApiError)) throw error;
-      element.hidden = true; // an older server, or a datacenter that denies the token; the page works without it
-    }
-  }
-
-  return { element, follow: poll };
+  return { element, follow: () => page.follow(path`/v1/mesh/breakdown/${service}`, update, { block: false, optional: true }) };
 }

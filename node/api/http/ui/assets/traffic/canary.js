@@ -1,6 +1,6 @@
 // A service's canary rollout: its steps, the figures of both versions, and the buttons that steer it.
 import { send } from "../api.js";
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { confirm } from "../parts/dialog.js";
 import { count, ms, plural, share } from "../parts/format.js";
@@ -22,20 +22,22 @@ export function canaryCard(page, service) {
   const details = h("div", {});
   // The buttons are never replaced, so that an update cannot swallow a click or the focus.
   const button = (label, style, onclick) => h("button", { class: `button ${style}`, type: "button", onclick }, label);
-  const pause = button("Pause", "", () => act("pause"));
-  const resume = button("Resume", "", () => act("resume"));
+  const pause = button("Pause", "", () => act("pause", status));
+  const resume = button("Resume", "", () => act("resume", status));
   const promote = button("Promote", "primary", () => ask("Promote", `All calls to ${service} go to it at once.`));
   const abort = button("Abort", "danger", () => ask("Abort", `All calls to ${service} return to the stable version.`));
   const actions = h("div", { class: "actions" }, pause, resume, promote, abort);
   const element = h("section", { class: "card canary", "aria-label": "Canary", hidden: true }, h("header", {}, title, actions), details);
 
   async function ask(label, effect) {
-    if (await confirm(`${label} ${status.To}?`, effect, label, { danger: label === "Abort" })) await act(label.toLowerCase());
+    const named = status;
+    if (await confirm(`${label} ${named.To}?`, effect, label, { danger: label === "Abort" })) await act(label.toLowerCase(), named);
   }
 
-  async function act(Action) {
+  /** The server refuses if another rollout has replaced the given one. */
+  async function act(Action, { ID }) {
     try {
-      draw(await send("POST", `/v1/canary/${encodeURIComponent(service)}`, { Action }));
+      draw(await send("POST", `/v1/canary/${encodeURIComponent(service)}`, { Action, ID }));
     } catch (error) {
       toast(error.message, "bad");
     }
@@ -49,13 +51,13 @@ export function canaryCard(page, service) {
     actions.hidden = ["promoted", "rolled-back"].includes(status.State);
     pause.hidden = status.State === "paused";
     resume.hidden = !pause.hidden;
-    fill(title, "Canary ", h("code", { dir: "auto" }, status.To), " ", badge(...BADGES[status.State]));
+    patch(title, "Canary ", h("code", { dir: "auto" }, status.To), " ", badge(...BADGES[status.State]));
     const schedule = `A step needs ${status.Every} and ${plural(status.MinCalls, "call")} to each version.`;
-    fill(details, h("p", {}, explanation(status)), steps(status), figures(status), h("p", { class: "after faint" }, schedule));
+    patch(details, h("p", {}, explanation(status)), steps(status), figures(status), h("p", { class: "after faint" }, schedule));
   }
 
   const onRows = (rows) => draw(rows.find((row) => row.Service === service));
-  return { element, follow: () => page.follow("/v1/canaries", onRows, { block: false, everyS: 2 }) };
+  return { element, follow: () => page.follow("/v1/canaries", onRows, { block: false }) };
 }
 
 const explanation = ({ WaitsFor, Reason }) => (WaitsFor ? `Needs ${WaitsFor}.` : `${Reason[0].toUpperCase()}${Reason.slice(1)}.`);

@@ -1,6 +1,7 @@
 // Charts of a service's last hour: rate, errors and latency. Pointing at one chart, or the arrow keys, select a time
 // in all three. Vertical lines mark the changes to the service.
 import { get, path } from "../api.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { fill, h, s, set } from "../dom.js";
 import { ms, plural, rate, share } from "../parts/format.js";
 
@@ -24,8 +25,8 @@ const charts = (gateway, isUnreported) => [
   { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null]] },
 ];
 
-/** Return `{ element, follow, setUnreported }`. `follow()` keeps the charts current; `setUnreported(true)` explains why they are empty or too low. */
-export function historyCharts(page, service, { gateway = false } = {}) {
+/** Return `{ element, follow, setUnreported }`. `follow()` keeps the charts current; `setUnreported(true)` explains why they are empty or too low. `onHistory` gets each response. */
+export function historyCharts(page, service, { gateway = false, onHistory } = {}) {
   let points = [];
   let changes = [];
   let changesReadAt = -Infinity;
@@ -109,7 +110,9 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     select((points[index + by] ?? points[index] ?? points[0]).at);
   }
 
-  function update({ Points, StepSeconds, CompleteSince, UnreachableServers }) {
+  function update(history, gap) {
+    onHistory?.(history, gap);
+    const { Points, StepSeconds, CompleteSince, UnreachableServers } = history;
     const since = Date.parse(CompleteSince);
     // Where a server's record is missing, zero means unknown, and is drawn as a gap.
     points = Points.map((one) => ({ ...one, at: Date.parse(one.Time), mayBeLow: UnreachableServers > 0 || Date.parse(one.Time) + StepSeconds * 1000 < since }));
@@ -117,7 +120,9 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     stepMs = StepSeconds * 1000;
     spanMin = SPANS_MIN.find((minutes) => points.length * StepSeconds <= minutes * 60) ?? SPANS_MIN.at(-1);
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
-    if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
+    if (gap) remark = gap.text;
+    else if (!CompleteSince && selectedDatacenter) remark = "The history of another datacenter requires read access to all services and nodes.";
+    else if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
     else if (UnreachableServers) remark = `The history of ${plural(UnreachableServers, "unreachable server")} is missing, so values may be too low.`;
     else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
     else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";

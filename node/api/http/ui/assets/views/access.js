@@ -23,7 +23,7 @@ export async function show(page) {
   } catch (error) {
     if (error.status !== 401) throw error;
     page.title("Access");
-    return fill(page.root, empty("Access control is off", "Anyone who can reach this node has full access. To require tokens, set ", h("code", {}, "acl_enabled = true"), " in cluster.toml and restart the nodes; then ", h("code", {}, "lictor acl bootstrap"), " creates the first token."));
+    return fill(page.root, empty(null, "Access control is off", "Anyone who can reach this node has full access. To require tokens, set ", h("code", {}, "acl_enabled = true"), " in cluster.toml and restart the nodes; then ", h("code", {}, "lictor acl bootstrap"), " creates the first token."));
   }
   const chosen = Object.keys(EDITORS).find((one) => asked.has(one));
   if (chosen) return EDITORS[chosen](page, asked.get(chosen));
@@ -34,7 +34,7 @@ function list(page, shown) {
   const { one, form, none } = PARTS[shown];
   const add = () => h("a", { class: "button primary", href: `/ui/access?${one}=` }, icon("add"), `New ${one}`);
   page.title("Access", h("div", { class: "choice tabs", role: "navigation", "aria-label": "Access" }, Object.entries(PARTS).map(([what, part]) => h("a", { href: listLink(what), "aria-current": what === shown ? "page" : null }, part.form.label))), add());
-  const rows = table({ ...form, empty: () => empty(`No ${shown} yet`, none) });
+  const rows = table({ ...form, empty: (gap) => empty(gap, `No ${shown} yet`, none) });
   page.root.append(rows.element);
   return page.follow(`/v1/acl/${shown}`, rows.update);
 }

@@ -3,13 +3,14 @@ import { serverLanes } from "../cluster/lanes.js";
 import { followLiveness, livenessBadge } from "../cluster/liveness.js";
 import { datacenterLinks } from "../datacenters/links.js";
 import { peeringLinks } from "../datacenters/peerings.js";
-import { TRAFFIC_DENIED } from "../datacenters/selected.js";
-import { fill, h } from "../dom.js";
+import { fill, h, patch } from "../dom.js";
 import { timeline } from "../history/list.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
+import { none } from "../parts/states.js";
 import { onStatus } from "../status.js";
 import { costliestCallers } from "../traffic/callers.js";
+import { followTraffic } from "../traffic/live.js";
 
 const EXPIRES_SOON_MS = 12 * 3600 * 1000;
 const TIMELINE_KINDS = ["raft", "node", "check", "action", "revocation", "ca", "canary", "event"];
@@ -29,19 +30,20 @@ export async function show(page) {
   onStatus(peers.update, page.signal);
   const callers = costliestCallers();
   let autopilot = null;
+  let autopilotGap = null;
   let states = new Map();
   /** Only a leader reports the state of the servers. Without one, the agent probes them. */
   let outage = null;
 
   function draw() {
     if (outage) {
-      fill(summary, describeOutage(outage.problem, outage.probed));
-      fill(servers, outage.probed.map((one) => probedServerCard(one, states.get(one.Node))));
+      patch(summary, describeOutage(outage.problem, outage.probed));
+      patch(servers, outage.probed.map((one) => probedServerCard(one, states.get(one.Node))));
     } else if (autopilot) {
       const all = Object.values(autopilot.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
       const leader = all.find((one) => one.ID === autopilot.Leader);
-      fill(summary, describeQuorum(autopilot, all, leader));
-      fill(servers, all.map((one) => serverCard(one, leader, states.get(one.Name))));
+      patch(summary, autopilotGap ? [health("none", "Unknown"), none(autopilotGap)] : describeQuorum(autopilot, all, leader));
+      patch(servers, all.map((one) => serverCard(one, leader, autopilotGap ? "unknown" : states.get(one.Name))));
     } else return;
     if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, events, h("div", { class: "cards halves" }, roots, leaves), callers.element);
   }
@@ -54,19 +56,20 @@ export async function show(page) {
   }, page.signal);
 
   await Promise.all([
-    page.follow("/v1/operator/autopilot/state", (state) => {
+    page.follow("/v1/operator/autopilot/state", (state, gap) => {
       autopilot = state;
-      outage = null;
+      autopilotGap = gap?.isFailure && gap;
+      if (!autopilotGap) outage = null;
       draw();
-    }, { everyS: 2 }),
+    }),
     followLiveness(page, (liveness) => {
       states = new Map(liveness.Nodes.map((one) => [one.Node, one.State]));
       lanes.update(liveness);
       draw();
     }),
-    page.follow("/v1/connect/ca/roots", (bundle) => fill(roots, describeCa(bundle))),
+    page.follow("/v1/connect/ca/roots", (bundle) => patch(roots, describeCa(bundle))),
     page.follow("/v1/operator/callers?limit=10", callers.update, { block: false, everyS: 5 }),
-    page.follow("/v1/mesh/traffic", ({ Sidecars }) => fill(leaves, certificates(Sidecars)), { block: false, everyS: 10, onRemoteDenied: () => leaves.append(h("p", { class: "faint" }, TRAFFIC_DENIED)) }),
+    followTraffic(page, (traffic, gap) => patch(leaves, certificates(traffic?.Sidecars ?? [], gap)), { block: false, everyS: 10 }),
   ]);
 }
 
@@ -145,12 +148,13 @@ const describeCa = ({ Roots, TrustDomain }) => [
   h("p", { class: "faint after" }, "Trust domain ", h("code", {}, TrustDomain)),
 ];
 
-function certificates(sidecars) {
+function certificates(sidecars, gap) {
   const sorted = sidecars.filter((one) => one.CertificateExpires).sort((a, b) => (a.CertificateExpires < b.CertificateExpires ? -1 : 1));
   const soon = sorted.filter((one) => new Date(one.CertificateExpires) - Date.now() < EXPIRES_SOON_MS);
   return [
     h("h2", {}, "Sidecar certificates"),
-    h("p", {}, !sorted.length ? "No sidecar is registered." : soon.length ? `${plural(soon.length, "certificate expires", "certificates expire")} within 12 hours. Each should have been renewed at two thirds of its lifetime; check its sidecar's log.` : `None of ${count(sorted.length)} expires within 12 hours. They are renewed automatically.`),
+    soon.length > 0 && h("p", {}, `${plural(soon.length, "certificate expires", "certificates expire")} within 12 hours. Each should have been renewed at two thirds of its lifetime; check its sidecar's log.`),
+    (gap || !soon.length) && none(gap, sorted.length ? `None of ${count(sorted.length)} expires within 12 hours. They are renewed automatically.` : "No sidecar is registered."),
     h("ul", { class: "sides" }, sorted.slice(0, 8).map((one) => h("li", {}, h("span", { class: "strong", dir: "auto" }, one.Instance), h("span", {}, "expires ", ago(one.CertificateExpires))))),
   ];
 }

@@ -3,6 +3,7 @@ import { create, edit } from "../configuration/editor.js";
 import { FORMS } from "../configuration/forms/index.js";
 import { KINDS, entryLink, summary } from "../configuration/kinds.js";
 import { h } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
 import { icon } from "../parts/icon.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -17,7 +18,8 @@ export async function show(page) {
 }
 
 async function list(page) {
-  const found = { others: null, intentions: [] };
+  const found = { others: null, intentions: null };
+  const gaps = { others: NOT_LOADED, intentions: NOT_LOADED };
   page.title("Configuration", h("a", { class: "button primary", href: "/ui/configuration?new" }, icon("add"), "New entry"));
   const entries = table({
     label: "Configuration entries",
@@ -30,17 +32,19 @@ async function list(page) {
     text: (row) => JSON.stringify(row),
     open: (row) => entryLink(row.Kind, row.Name),
     filters: Object.entries(KINDS).map(([kind, { label }]) => [label, (row) => row.Kind === kind]),
-    empty: () => empty("No configuration entries yet", "Entries set a service's protocol, and route its traffic by path, by weight, or to a failover service."),
+    empty: (gap) => empty(gap, "No configuration entries yet", "Entries set a service's protocol, and route its traffic by path, by weight, or to a failover service."),
   });
   const shortcuts = [...FORMS.keys()].map((kind) => h("a", { href: `/ui/configuration?new=${kind}` }, KINDS[kind].label));
   page.root.append(h("div", { class: "shortcuts", role: "group", "aria-label": "Create an entry" }, h("span", { class: "faint" }, "Create:"), shortcuts), entries.element);
-  const draw = () => found.others && entries.update([...found.others, ...found.intentions]);
+  const draw = () => found.others && entries.update([...found.others, ...(found.intentions ?? [])], gaps.others ?? gaps.intentions);
   await Promise.all([
-    page.follow("/v1/config/", (rows) => {
+    page.follow("/v1/config/", (rows, gap) => {
+      gaps.others = gap;
       found.others = rows.filter((row) => row.Kind !== INTENTIONS);
       draw();
     }),
-    page.follow(`/v1/config/${INTENTIONS}`, (rows) => {
+    page.follow(`/v1/config/${INTENTIONS}`, (rows, gap) => {
+      gaps.intentions = gap;
       found.intentions = rows;
       draw();
     }),

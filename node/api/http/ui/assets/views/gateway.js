@@ -1,25 +1,27 @@
 // One gateway: its traffic, listeners, routes and services, its certificates, a live tap, and its instances.
 import { path } from "../api.js";
 import { entryLink } from "../configuration/kinds.js";
-import { fill, h } from "../dom.js";
+import { fill, h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
 import { egressBranches, ingressBranches } from "../gateways/branches.js";
 import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
 import { meshGatewayPage } from "../gateways/mesh.js";
-import { explanation, hasErrors, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
+import { asCurrent, explanation, hasErrors, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
 import { badge, health } from "../parts/badge.js";
 import { plural, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { renderIfChanged } from "../parts/keyed.js";
 import { followKinds, kindLabel } from "../parts/kinds.js";
+import { none } from "../parts/states.js";
 import { historyCharts } from "../traffic/history.js";
 import { liveTap } from "../traffic/tap.js";
 
 export async function show(page) {
   const name = page.params.gateway;
   let update = null;
-  const start = (gateway) => (update ??= (gateway.Kind === "mesh-gateway" ? meshGatewayPage : createPage)(page, gateway))(gateway);
+  const start = (gateway, gap) => (update ??= (gateway.Kind === "mesh-gateway" ? meshGatewayPage : createPage)(page, gateway))({ ...gateway, Health: asCurrent(gateway.Health, gap) }, gap);
   page.title(name);
   await page.follow(path`/v1/mesh/gateways/${name}`, start, { block: false, everyS: 3 });
 }
@@ -29,7 +31,9 @@ function createPage(page, first) {
   const { Name: name, Kind: kind } = first;
   const ingress = kind !== "terminating-gateway";
   let gateway = first;
+  let gap = null;
   let traffic = null;
+  let trafficGap = NOT_LOADED;
   let kinds = new Map();
 
   const summary = h("div", {});
@@ -40,7 +44,7 @@ function createPage(page, first) {
   const certificateSection = h("section", { class: "view certificates" }, h("h2", {}, "Certificates"), certificates.element);
   const instances = instanceTable(page, name, {
     gateway: true,
-    empty: () => h("p", { class: "faint" }, "No instance is visible in this datacenter. If it should run here: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
+    empty: (rowsGap) => none(rowsGap, "No instance is visible in this datacenter. If it should run here: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
   });
   const tap = liveTap(page, name);
   const newEntry = (entryKind, more) => `/ui/configuration?${new URLSearchParams({ new: entryKind, ...more })}`;
@@ -57,7 +61,7 @@ function createPage(page, first) {
   );
 
   function draw() {
-    const branches = ingress ? ingressBranches(gateway) : egressBranches(gateway, traffic);
+    const branches = ingress ? ingressBranches(gateway) : egressBranches(gateway, traffic, trafficGap);
     const failing = new Set(branches.flatMap((branch) => branch.routes.filter(isFailing).map((route) => `${route.Kind}/${route.Name}`))).size;
     const failingListeners = gateway.Listeners.filter(isFailing).length;
     const isDegraded = gateway.Health.State === "working" && (failing + failingListeners > 0 || branches.some(({ head, routes }) => [head, ...routes].some(hasErrors)));
@@ -82,15 +86,15 @@ function createPage(page, first) {
     );
     tap.setUnreported(unmeasured);
     figures.hidden = !rates;
-    fill(figures, rates && trafficFigures(rates));
+    patch(figures, rates && trafficFigures(rates));
     diagram.element.hidden = !branches.length;
-    diagram.update(branches, kinds);
+    diagram.update(branches, kinds, gap);
     certificateSection.hidden = !gateway.Certificates.length;
     certificates.update(gateway.Certificates);
   }
 
   if (charts) charts.follow();
   followKinds(page, (latest) => ((kinds = latest), draw()));
-  instances.follow((rows, latest) => ((traffic = latest), ingress || draw()));
-  return (latest) => ((gateway = latest), draw());
+  instances.follow((latest) => (({ traffic, trafficGap } = latest), ingress || draw()));
+  return (...latest) => (([gateway, gap] = latest), draw());
 }

@@ -1,28 +1,31 @@
 // The gateway list, with each gateway's listeners, routes and traffic.
-import { access, path } from "../api.js";
+import { path } from "../api.js";
 import { h } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
 import { egressBranches, listenerAddress } from "../gateways/branches.js";
 import { needsAttention } from "../gateways/certificates.js";
 import { linkedClusters } from "../gateways/mesh.js";
-import { errorShare, hasErrors, isFailing, partBadge } from "../gateways/state.js";
+import { asCurrent, errorShare, hasErrors, isFailing, partBadge } from "../gateways/state.js";
 import { health, tag } from "../parts/badge.js";
 import { plural, rate, share } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { KIND_NAMES } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { followTraffic } from "../traffic/live.js";
 
 const LISTENERS_MAX = 4;
 
 /** Reduce a gateway to what its row shows. */
-function summarize({ Kind, Name, Health, Traffic, Listeners, UnattachedRoutes, Certificates, ExternalServices, clusters }) {
+function summarize({ Kind, Name, Health, Traffic, Listeners, UnattachedRoutes, Certificates, ExternalServices, clusters }, gap) {
   const routes = [...new Map([...Listeners.flatMap((one) => one.Routes), ...UnattachedRoutes].map((route) => [`${route.Kind}/${route.Name}`, route])).values()];
   const problems = [...[...Listeners, ...routes, ...ExternalServices].filter(isFailing), ...Certificates.filter(needsAttention)];
-  const visible = access.cut ? "visible " : "";
+  const visible = gap ? "visible " : "";
   return {
-    Kind, Name, Health, Traffic,
+    Kind, Name, Traffic,
+    Health: asCurrent(Health, gap),
     listeners: Listeners.map(listenerAddress),
-    serves: clusters ? plural(clusters.length, "cluster") : Kind === "terminating-gateway" ? plural(ExternalServices.length, `${visible}external service`) : plural(routes.length, `${visible}route`),
+    serves: clusters ? plural(clusters.length, `${visible}cluster`) : Kind === "terminating-gateway" ? plural(ExternalServices.length, `${visible}external service`) : plural(routes.length, `${visible}route`),
     problems: new Set(problems.map((part) => part.Health.Text)).size,
     hasErrors: [{ Traffic }, ...Listeners.flatMap((one) => [one, ...one.Routes])].some(hasErrors),
     hosts: [...routes.flatMap((route) => route.Hostnames), ...ExternalServices.map((service) => service.Name)].join(" "),
@@ -45,16 +48,17 @@ export async function show(page) {
     key: (row) => row.Name,
     text: (row) => [row.Name, row.Kind, ...row.listeners, row.hosts].join(" "),
     open: (row) => path`/ui/gateways/${row.Name}`,
-    empty: () => empty("No gateways yet", "An API gateway routes requests from outside into the mesh. A terminating gateway forwards calls to external services. A mesh gateway relays calls between clusters."),
+    empty: (gap) => empty(gap, "No gateways yet", "An API gateway routes requests from outside into the mesh. A terminating gateway forwards calls to external services. A mesh gateway relays calls between clusters."),
   });
   page.root.append(gateways.element);
   let rows = null;
   let traffic = null;
-  const withTraffic = (row) => (row.Kind === "terminating-gateway" ? { ...row, Traffic: egressBranches(row, traffic)[0].head.Traffic } : row);
+  const gaps = { rows: null, traffic: NOT_LOADED };
+  const withTraffic = (row) => (row.Kind === "terminating-gateway" ? { ...row, Traffic: egressBranches(row, traffic, gaps.traffic)[0].head.Traffic } : row);
   const withClusters = (row) => (row.Kind === "mesh-gateway" ? { ...row, clusters: linkedClusters(row.Name, traffic) } : row);
-  const draw = () => rows && gateways.update(rows.map(withTraffic).map(withClusters).map(summarize));
+  const draw = () => rows && gateways.update(rows.map(withTraffic).map(withClusters).map((row) => summarize(row, row.clusters ? gaps.traffic : gaps.rows)), gaps.rows);
   await Promise.all([
-    page.follow("/v1/mesh/gateways", (latest) => ((rows = latest), draw()), { block: false, everyS: 4 }),
-    page.follow("/v1/mesh/traffic", (latest) => ((traffic = latest), draw()), { block: false, everyS: 4 }),
+    page.follow("/v1/mesh/gateways", (...latest) => (([rows, gaps.rows] = latest), draw()), { block: false, everyS: 4 }),
+    followTraffic(page, (...latest) => (([traffic, gaps.traffic] = latest), draw()), { block: false, everyS: 4 }),
   ]);
 }

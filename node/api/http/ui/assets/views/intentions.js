@@ -1,11 +1,11 @@
 // The intentions view: a matrix and a list, both editable.
 import { get } from "../api.js";
-import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
-import { fill, h } from "../dom.js";
-import { ANY, PAIR, effect, callerOf, ofInstance, onPorts, sourceOf } from "../intentions/rows.js";
-import { edit, pairOf } from "../intentions/editor.js";
+import { h, patch } from "../dom.js";
+import { ANY, PAIR, effect, callerOf, ofInstance, sourceOf } from "../intentions/rows.js";
+import { edit } from "../intentions/editor.js";
 import { matrix } from "../intentions/matrix.js";
 import { summary } from "../intentions/permissions.js";
+import { auditBadge, conditionsOf, pairOf } from "../intentions/rule.js";
 import { liveVerdicts } from "../intentions/verdicts.js";
 import { shownName } from "../parts/accounts.js";
 import { badge } from "../parts/badge.js";
@@ -13,24 +13,28 @@ import { rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { onStatus } from "../status.js";
+import { auditedServices, followTraffic } from "../traffic/live.js";
 
 const BADGES = { allow: ["Allow", "good"], deny: ["Deny", "bad"], requests: ["By request", "note"] };
 const DEFAULTS = { allow: "All calls are allowed by default. Create an intention to deny calls.", deny: "All calls are denied by default. Create an intention to allow one service to call another." };
 const side = (name, service) => (name === ANY ? h("span", { class: "faint" }, "All services") : service ? [shownName(service), h("span", { class: "faint" }, ` ${name}`)] : shownName(name));
 
 export async function show(page) {
-  const state = { intentions: null, traffic: null, byDefault: "", names: [] };
+  const state = { intentions: null, gap: null, traffic: null, byDefault: "", names: [] };
   const live = new Set();
   const add = (initial = {}) => edit(initial, state, live);
+  const create = h("button", { class: "button primary", type: "button", disabled: true, onclick: () => add() }, icon("add"), "New intention");
+  const trafficNote = h("p", { class: "faint" });
   const verdictsFor = liveVerdicts(draw, page.signal);
   const list = table({
     label: "Intentions",
     columns: [
       { title: "From", cell: (row) => [side(row.SourceName, row.SourceService), row.SourcePeer && h("span", { class: "faint" }, ` in peer ${row.SourcePeer}`)], sort: (row) => row.SourceName },
       { title: "To", cell: (row) => side(row.DestinationName, row.DestinationService), sort: (row) => row.DestinationName },
-      { title: "Action", cell: (row) => [badge(...BADGES[effect(row)]), onPorts(row)], sort: effect },
+      { title: "Action", cell: (row) => [badge(...BADGES[effect(row)]), conditionsOf(row), auditBadge(row, new Set(row.audited))], sort: effect },
       { title: "Calls/s", cell: (row) => (row.calls ? rate(row.calls) : h("span", { class: "faint" }, "–")), sort: (row) => row.calls, end: true },
-      { title: "Details", cell: (row) => [row.Description, row.Permissions && h("p", { class: "faint" }, row.Permissions.slice(0, 3).map((one) => `${one.Action} ${summary(one)}`).join(" · "))], wide: true },
+      { title: "Details", cell: (row) => [row.Description, row.Permissions && h("p", { class: "faint" }, row.Permissions.slice(0, 3).map((one) => `${one.Action} ${summary(one)}`).join(" · "), row.Permissions.length > 3 && ` · and ${row.Permissions.length - 3} more`)], wide: true },
     ],
     key: (row) => row.ID,
     text: (row) => `${pairOf(row)} ${row.Description} ${(row.Permissions ?? []).map(summary).join(" ")}`,
@@ -67,49 +71,54 @@ export async function show(page) {
   page.title(
     "Intentions",
     h("div", { class: "choice", role: "group", "aria-label": "Shown as" }, tabs),
-    h("button", { class: "button primary", type: "button", onclick: () => add() }, icon("add"), "New intention"),
+    create,
   );
-  page.root.append(matrixSection, list.element);
+  page.root.append(matrixSection, list.element, trafficNote);
 
   function emptyState() {
-    return empty("No intentions yet", DEFAULTS[state.byDefault] ?? "Create an intention to allow or deny calls between two services.");
+    return empty(state.gap, "No intentions yet", DEFAULTS[state.byDefault] ?? "Create an intention to allow or deny calls between two services.");
   }
 
   function withRates(intentions) {
     const active = (state.traffic?.Pairs ?? []).filter((one) => one.CallsPerSecond || one.RefusalsPerSecond);
     const verdicts = verdictsFor(active.map((one) => [one.Source, one.Destination]), intentions);
     const pairs = Map.groupBy(active, (one) => verdicts.get(PAIR(one.Source, one.Destination))?.decided?.ID);
+    const audited = [...auditedServices(state.traffic)];
     const rateOf = (row) => (pairs.get(row.ID) ?? []).reduce((sum, one) => sum + one.CallsPerSecond + one.RefusalsPerSecond, 0);
-    return intentions.map((row) => ({ ...row, calls: rateOf(row) }));
+    return intentions.map((row) => ({ ...row, calls: rateOf(row), audited }));
   }
 
   function draw() {
     if (!state.intentions) return;
-    if (mode) list.update(withRates(state.intentions));
+    if (mode) list.update(withRates(state.intentions), state.gap);
     else {
       const found = matrixView.update(state, input.value.toLowerCase().split(/\s+/).filter(Boolean));
-      fill(nothing, !found && (input.value ? h("p", { class: "nothing" }, "Nothing matches.") : emptyState()));
+      patch(nothing, !found && (input.value && !state.gap ? h("p", { class: "nothing" }, "Nothing matches.") : emptyState()));
       legend.hidden = !found;
     }
     live.forEach((one) => one());
   }
   choose(mode);
 
-  // The agent's own settings do not apply in another datacenter.
-  get(selectedDatacenter ? "/v1/mesh/status" : "/v1/agent/self", { signal: page.signal, quiet: true })
-    .then((found) => ((state.byDefault = (found.DebugConfig ?? found).DefaultIntentionPolicy ?? "deny"), draw()))
-    .catch(() => {});
+  onStatus(({ DefaultIntentionPolicy }) => {
+    if (state.byDefault === DefaultIntentionPolicy) return;
+    state.byDefault = DefaultIntentionPolicy;
+    draw();
+  }, page.signal);
   get("/v1/catalog/services", { signal: page.signal, quiet: true })
     .then((names) => (state.names = Object.keys(names)))
     .catch(() => {});
   await Promise.all([
-    page.follow("/v1/connect/intentions", (rows) => {
+    page.follow("/v1/connect/intentions", (rows, gap) => {
       state.intentions = rows;
+      state.gap = gap;
+      create.disabled = false;
       draw();
     }),
-    page.follow("/v1/mesh/traffic", (traffic) => {
+    followTraffic(page, (traffic, gap) => {
       state.traffic = traffic;
+      patch(trafficNote, !traffic && gap.text);
       draw();
-    }, { onRemoteDenied: () => page.root.append(h("p", { class: "faint" }, TRAFFIC_DENIED)) }),
+    }),
   ]);
 }

@@ -1,7 +1,6 @@
 // The live mesh view: calls between services, with their rates, latencies and rejections.
-import { access } from "../api.js";
 import { inDatacenter } from "../datacenters/selected.js";
-import { fill, h, uid } from "../dom.js";
+import { fill, h, patch, uid } from "../dom.js";
 import { busiest, compose, isGroup, withoutDeparted } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
 import { affectsHealth, errorStatus, formatErrorRate, formatLoad, loadParts, rateCell, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
@@ -9,13 +8,15 @@ import { graph } from "../mesh/graph.js";
 import { idleLists } from "../mesh/idle.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
 import { start } from "../mesh/start.js";
+import { asKnown } from "../parts/badge.js";
 import { count, ms, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { followKinds, KIND_NAMES, kindLabel } from "../parts/kinds.js";
-import { empty } from "../parts/states.js";
+import { empty, none } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { onStatus } from "../status.js";
 import { egressTable } from "../traffic/egress.js";
+import { incomingTotals } from "../traffic/live.js";
 
 const SAMPLES_MAX = 150;
 /** The name under which the servers are registered. */
@@ -30,11 +31,14 @@ export async function show(page) {
   let kinds = new Map();
   let problems = [];
   let shown = null;
+  const gaps = { traffic: null, services: null };
+  const incoming = incomingTotals(page, draw);
 
   const graphView = graph({ select, signal: page.signal });
   const panel = h("aside", { class: "card beside", "aria-label": "Details", "aria-live": "off" });
   const alerts = h("section", { class: "attention", "aria-label": "Needs attention" });
   const totals = h("dl", { class: "figures wide-figures" });
+  const nothing = h("div", {});
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
   const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any. For TCP, they show open connections and bytes.");
@@ -43,8 +47,8 @@ export async function show(page) {
   const names = h("datalist", { id: uid("names") });
   const search = h("input", {
     type: "search", placeholder: "Find a service", "aria-label": "Find a service", list: names.id, dir: "auto",
-    spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: find, onchange: find,
-    onkeydown: (event) => event.key === "Enter" && found()?.size && focus([...found()][0]),
+    spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: find,
+    onkeydown: (event) => event.key === "Enter" && found()?.size && focus(shown.all.includes(search.value) ? search.value : [...found()][0]),
   });
   const modes = ["Graph", "List"].map((name, n) =>
     h("button", { type: "button", onclick: () => change({ list: n === 1 }) }, name),
@@ -63,6 +67,7 @@ export async function show(page) {
     text: (row) => `${row.Source} ${row.Destination} ${row.Protocol}`,
     open: (row) => () => select(`${row.Source}\n${row.Destination}`),
     filters: [["Rejected", isRejected], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
+    empty: (gap) => none(gap, "No recent calls."),
   });
   const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, legend, idle.elements);
   const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element, leaving.element), panel);
@@ -95,9 +100,12 @@ export async function show(page) {
     change({ focus: id, selected: id });
   }
 
-  function find() {
+  /** Go to a service that was picked from the suggestions, or whose name is no part of another. */
+  function find({ inputType }) {
     state.search = search.value.trim().toLowerCase();
-    if (shown?.all.includes(search.value)) focus(search.value);
+    const isPicked = !inputType || inputType === "insertReplacementText";
+    const isCertain = () => isPicked || shown.all.filter((name) => name.toLowerCase().includes(state.search)).length === 1;
+    if (shown?.all.includes(search.value) && isCertain()) focus(search.value);
     else draw();
   }
 
@@ -115,10 +123,14 @@ export async function show(page) {
     const all = [...new Set([...services.keys(), ...current.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
     if (!all.length) {
       drawAlerts();
-      return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
+      const gap = gaps.services ?? gaps.traffic;
+      patch(nothing, gap ? empty(gap) : start());
+      return nothing.isConnected || fill(page.root, alerts, nothing);
     }
     if (!content.isConnected) fill(page.root, totals, alerts, content);
-    shown = { ...compose(all, current, state.focus), all, unreported: unreportedServices(traffic), served: totalsByService(traffic) };
+    incoming.watch(gaps.traffic?.isHidden ? [...services.keys()] : []);
+    const called = [...incoming.totals].filter(([, { calls, refusals }]) => calls || refusals).map(([name]) => name);
+    shown = { ...compose(all, current, state.focus, called), all, unreported: unreportedServices(traffic), served: new Map([...totalsByService(traffic), ...incoming.totals]) };
     shown.nodes = shown.nodes.map(describeNode);
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
@@ -130,7 +142,7 @@ export async function show(page) {
     drawing.hidden = state.list;
     graphView.element.hidden = legend.hidden = !shown.nodes.length;
     pairs.element.hidden = !state.list;
-    if (state.list) pairs.update(current.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })));
+    if (state.list) pairs.update(current.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })), gaps.traffic);
     else graphView.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
     truncationNote.hidden = drawn.length === shown.edges.length;
     fill(truncationNote, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
@@ -144,20 +156,20 @@ export async function show(page) {
     const members = new Set(node.members);
     const inbound = traffic.Pairs.filter((pair) => members.has(pair.Destination));
     const outbound = traffic.Pairs.filter((pair) => members.has(pair.Source));
-    const [served, sent] = [total(inbound), total(outbound)];
+    const [served, sent] = [incoming.totals.get(node.id) ?? total(inbound), total(outbound)];
     const group = isGroup(node.id);
     if (!group && served.p99) served.p99 = shown.served.get(node.name).p99;
     const level = Math.min(...problems.filter((one) => members.has(one.Service) && affectsHealth(one)).map((one) => one.Level));
     // Calls reveal more than checks: an app without a check may be down.
     const byErrors = worst(node.members.map((name) => errorStatus(shown.served.get(name))));
-    const status = worst([...node.members.map((name) => services.get(name)), byErrors, { 0: "critical", 2: "warning" }[level]]);
+    const status = asKnown(worst([...node.members.map((name) => services.get(name)), byErrors, { 0: "critical", 2: "warning" }[level]]), gaps.services ?? gaps.traffic);
     const name = group ? node.name || "others" : node.name;
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
     const calling = sent.refused && !sent.calls ? "rejected" : `makes ${loadParts(sent)[0]}`;
     const unreported = node.members.some((member) => shown.unreported.has(member));
     const isUnknown = unreported && !served.calls;
-    const rateText = isUnknown && !sent.calls ? "not reported" : inbound.length && !isUnknown ? formatLoad(served) : outbound.length ? calling : "no calls";
+    const rateText = isUnknown && !sent.calls ? "not reported" : (inbound.length || served.calls) && !isUnknown ? formatLoad(served) : outbound.length ? calling : gaps.traffic ? "no visible calls" : "no calls";
     const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${shortMs(served.p99)}` : rateText;
     return {
       ...node, status, line, kind, unreported, title: name,
@@ -168,15 +180,16 @@ export async function show(page) {
   }
 
   function drawTotals() {
-    const sum = total(traffic.Pairs);
     const figure = (label, value, style) => h("div", { class: style }, h("dt", {}, label), h("dd", {}, value));
-    fill(
+    const sum = gaps.traffic ? incoming.sum([...services.keys()]) : total(traffic.Pairs);
+    const unknown = gaps.traffic?.isHidden ? "hidden" : "unknown";
+    patch(
       totals,
-      figure("Calls", `${rate(sum.calls)}/s`),
-      figure("Errors", formatErrorRate(sum), sum.failureShare >= 0.01 ? "warn" : null),
-      figure("Rejected", `${rate(sum.refusals)}/s`, sum.refusals ? "bad" : null),
-      figure("Active", count(sum.active)),
-      figure("Services", count(shown.all.length)),
+      figure("Calls", sum ? `${rate(sum.calls)}/s` : unknown),
+      figure("Errors", sum ? formatErrorRate(sum) : unknown, sum?.failureShare >= 0.01 ? "warn" : null),
+      figure("Rejected", sum ? `${rate(sum.refusals)}/s` : unknown, sum?.refusals ? "bad" : null),
+      figure("Active", gaps.traffic ? unknown : count(sum.active)),
+      figure(gaps.services?.isHidden ? "Visible services" : "Services", count(shown.all.length)),
     );
   }
 
@@ -184,9 +197,9 @@ export async function show(page) {
     breadcrumbs.hidden = !state.focus;
     if (state.focus) {
       const name = isGroup(state.focus) ? state.focus.slice("group:".length) || "others" : state.focus;
-      fill(breadcrumbs, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
+      patch(breadcrumbs, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
     }
-    idle.update(state.focus ? [] : shown.idle, traffic, { problems, kinds, open: !shown.nodes.length });
+    idle.update(state.focus ? [] : shown.idle, traffic, { problems, kinds, gap: gaps.traffic, open: !shown.nodes.length });
   }
 
   function drawPanel() {
@@ -196,16 +209,16 @@ export async function show(page) {
     const close = h("button", { class: "quiet close", type: "button", "aria-label": "Close the details", onclick: dismiss }, icon("close"));
     let details;
     if (pair) details = pairPanel(pair, samples.get(state.selected) ?? []);
-    else if (node) details = nodePanel(node, traffic.Pairs, node.status, { select, focus, focused: state.focus === node.id });
+    else if (node) details = nodePanel(node, traffic.Pairs, node.status, { select, focus, focused: state.focus === node.id, gap: gaps.traffic });
     else if (edge) details = edgePanel(edge, select);
     panel.hidden = !details;
-    replace(panel, details ? [close, ...details] : []);
+    patch(panel, details && [close, details]);
   }
 
   function drawAlerts() {
     const problemCards = cards(problems, traffic ?? { Pairs: [] }, select, { all: state.all, showAll: () => change({ all: true }) });
     alerts.hidden = !problemCards;
-    replace(alerts, problemCards || []);
+    patch(alerts, problemCards);
   }
 
   function recordSamples() {
@@ -219,12 +232,14 @@ export async function show(page) {
   }, page.signal);
   await Promise.all([
     followKinds(page, (latest) => ((kinds = latest), draw())),
-    page.follow("/v1/mesh/traffic", (data) => {
+    page.follow("/v1/mesh/traffic", (data, gap) => {
       traffic = data;
-      recordSamples();
+      gaps.traffic = gap;
+      if (!gap?.isFailure) recordSamples();
       draw();
     }),
-    page.follow("/v1/internal/ui/services", (rows) => {
+    page.follow("/v1/internal/ui/services", (rows, gap) => {
+      gaps.services = gap;
       services = new Map(rows.filter((row) => row.Kind !== "connect-proxy" && row.Name !== SERVERS).map((row) => [row.Name, row.ChecksCritical || row.Unreachable ? "critical" : row.ChecksWarning ? "warning" : row.InstanceCount ? "passing" : "none"]));
       draw();
     }),
@@ -232,11 +247,3 @@ export async function show(page) {
 }
 
 const worst = (found) => ["critical", "warning", "passing"].find((one) => found.includes(one)) ?? "none";
-
-/** Replace content, keeping the focus on the control at the same position. */
-function replace(element, content) {
-  const controls = () => [...element.querySelectorAll("button, a")];
-  const at = controls().indexOf(document.activeElement);
-  fill(element, content);
-  if (at >= 0) controls()[at]?.focus({ preventScroll: true });
-}

@@ -1,19 +1,22 @@
 // One node: its own checks, and the instances on it.
 import { path } from "../api.js";
 import { NOT_ALIVE, followLiveness, livenessBadge } from "../cluster/liveness.js";
-import { fill, h } from "../dom.js";
-import { badge, health, tag, worst } from "../parts/badge.js";
+import { fill, h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
+import { asKnown, badge, health, tag, worst } from "../parts/badge.js";
 import { auditButton } from "../history/audit.js";
-import { checkList, metadata, sidecarBadge } from "../parts/checks.js";
+import { checkList, metadata, sidecarBadge, sidecarOf } from "../parts/checks.js";
 import { kindLabel, serviceLink } from "../parts/kinds.js";
-import { empty } from "../parts/states.js";
+import { empty, none } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { followTraffic } from "../traffic/live.js";
 
 export async function show(page) {
   const { node } = page.params;
   let checks = null;
   let services = null;
-  let sidecars = [];
+  let traffic = null;
+  const gaps = { services: null, checks: null, traffic: NOT_LOADED };
   let stateInOutage = "";
   const overview = h("section", { class: "card" });
   const externalChecks = h("section", { class: "card", hidden: true });
@@ -22,7 +25,7 @@ export async function show(page) {
     columns: [
       { title: "Instance", cell: (row) => [row.ID, kindLabel(row.Kind)], sort: (row) => row.ID },
       { title: "Service", cell: (row) => row.Service, sort: (row) => row.Service, wide: true },
-      { title: "Health", cell: (row) => (NOT_ALIVE[stateInOutage] ? livenessBadge("unknown") : health(row.status)), sort: (row) => row.status },
+      { title: "Health", cell: (row) => (NOT_ALIVE[stateInOutage] ? livenessBadge("unknown") : health(asKnown(row.status, row.isStale))), sort: (row) => row.status },
       { title: "Port", cell: (row) => row.Ports?.map((one) => `${one.Name} ${one.Port}`).join(", ") ?? (row.Port || "–"), sort: (row) => row.Port, end: true, wide: true },
       { title: "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },
       { title: "Tags", cell: (row) => (row.Tags ?? []).map(tag), wide: true },
@@ -31,22 +34,23 @@ export async function show(page) {
     text: (row) => [row.ID, row.Service, ...(row.Tags ?? [])].join(" "),
     open: (row) => serviceLink(row.Service, row.Kind),
     filters: [["Not healthy", (row) => row.status !== "passing"]],
-    empty: () => empty("Nothing runs here", "No service is registered on this node."),
+    empty: (gap) => empty(gap, "Nothing runs here", "No service is registered on this node."),
   });
   page.title(node, auditButton(() => `node/${node}`));
 
   function draw() {
     if (!checks || !services) return;
+    if (!services.Node && gaps.services) return fill(page.root, empty(gaps.services));
     if (!services.Node) throw Object.assign(new Error(`No node is named ${node}.`), { status: 404 });
     if (!overview.isConnected) fill(page.root, overview, list.element, externalChecks);
     const nodeChecks = checks.filter((check) => !check.ServiceID && !(stateInOutage && check.CheckID === "serfHealth"));
     const { Address, Meta, ID } = services.Node;
-    fill(
+    patch(
       overview,
       h("div", { class: "cards" }, [
         h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, Address)), ID && [h("dt", {}, "ID"), h("dd", {}, h("code", {}, ID))], metadata(Meta)),
         stateInOutage && h("p", {}, livenessBadge(stateInOutage) ?? health("passing", "Alive")),
-        nodeChecks.length ? checkList(nodeChecks) : !stateInOutage && h("p", { class: "faint" }, "This node has no node-level checks."),
+        nodeChecks.length ? checkList(nodeChecks) : !stateInOutage && none(gaps.checks, "This node has no node-level checks."),
       ]),
     );
     const proxyOf = (id) => services.Services.find((one) => one.Proxy?.DestinationServiceID === id);
@@ -54,8 +58,10 @@ export async function show(page) {
       services.Services.filter((row) => row.Kind !== "connect-proxy").map((row) => ({
         ...row,
         status: worst([...nodeChecks, ...checks.filter((check) => check.ServiceID === row.ID || proxyOf(row.ID)?.ID === check.ServiceID)]),
-        sidecar: sidecars && sidecars.find((one) => one.Node === node && one.Instance === row.ID),
+        isStale: Boolean(gaps.checks?.isFailure),
+        sidecar: sidecarOf(traffic, gaps.traffic, { node, id: row.ID, checks: nodeChecks }),
       })),
+      gaps.services,
     );
   }
 
@@ -66,19 +72,22 @@ export async function show(page) {
       stateInOutage = state;
       draw();
     }),
-    page.follow(path`/v1/catalog/node-services/${node}`, (data) => {
+    page.follow(path`/v1/catalog/node-services/${node}`, (data, gap) => {
+      gaps.services = gap;
       services = data ?? {};
       draw();
     }),
-    page.follow(path`/v1/health/node/${node}`, (data) => {
+    page.follow(path`/v1/health/node/${node}`, (data, gap) => {
+      gaps.checks = gap;
       checks = data;
       draw();
     }),
-    page.follow("/v1/mesh/traffic", (data) => {
-      sidecars = data.Sidecars;
+    followTraffic(page, (data, gap) => {
+      gaps.traffic = gap;
+      traffic = data;
       draw();
-    }, { onRemoteDenied: () => ((sidecars = null), draw()) }),
-    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes.find((one) => one.Node === node)), { block: false, everyS: 10, onRemoteDenied: () => showCheckers(externalChecks) }),
+    }),
+    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes?.find((one) => one.Node === node)), { block: false, everyS: 10, optional: true }),
   ]);
 }
 
@@ -92,5 +101,5 @@ function showCheckers(element, found) {
       check.CheckedBy ? h("a", { href: path`/ui/nodes/${check.CheckedBy}`, dir: "auto" }, check.CheckedBy) : badge("No agent", "warn"),
       check.Why && h("p", { class: "why" }, check.Why),
     );
-  fill(element, h("h2", {}, "External health checks"), h("ul", { class: "sides" }, (found?.Checks ?? []).map(row)));
+  patch(element, h("h2", {}, "External health checks"), h("ul", { class: "sides" }, (found?.Checks ?? []).map(row)));
 }

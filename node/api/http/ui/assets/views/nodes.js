@@ -2,12 +2,12 @@
 import { path } from "../api.js";
 import { NOT_ALIVE, followLiveness } from "../cluster/liveness.js";
 import { h } from "../dom.js";
-import { badge, health, tag } from "../parts/badge.js";
+import { asKnown, badge, health, tags } from "../parts/badge.js";
 import { plural } from "../parts/format.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-const RANK = { critical: 0, none: 1, warning: 2, passing: 3 };
+const RANK = { critical: 0, none: 1, warning: 2, unconfirmed: 3, passing: 4 };
 
 export async function show(page) {
   page.title("Nodes");
@@ -15,6 +15,7 @@ export async function show(page) {
   let failingChecks = null;
   let agents = null;
   let withoutAgent = "";
+  const gaps = { nodes: null, checks: null, agents: null };
   const list = table({
     label: "Nodes",
     columns: [
@@ -22,13 +23,13 @@ export async function show(page) {
       { title: "Health", cell: (row) => health(row.status, row.statusText), sort: (row) => RANK[row.status] },
       { title: "Address", cell: (row) => h("code", {}, row.Address), sort: (row) => row.Address, wide: true },
       { title: "Role", cell: (row) => (row.server ? badge("Server") : ""), sort: (row) => (row.server ? 0 : 1), wide: true },
-      { title: "Metadata", cell: (row) => Object.entries(row.Meta ?? {}).filter(([, value]) => value).slice(0, 5).map(([name, value]) => tag(`${name}: ${value}`)), wide: true },
+      { title: "Metadata", cell: (row) => tags(Object.entries(row.Meta ?? {}).filter(([, value]) => value).map(([name, value]) => `${name}: ${value}`), 5), wide: true },
     ],
     key: (row) => row.Node,
     text: (row) => [row.Node, row.Address, ...Object.entries(row.Meta ?? {}).flat()].join(" "),
     open: (row) => path`/ui/nodes/${row.Node}`,
     filters: [["With failing checks", (row) => row.status === "critical"]],
-    empty: () => empty("No node is registered", "Each agent registers its own node."),
+    empty: (gap) => empty(gap, "No node is registered", "Each agent registers its own node."),
   });
   page.root.classList.add("current");
   page.root.append(list.element);
@@ -36,19 +37,23 @@ export async function show(page) {
   function draw() {
     if (!nodes || !failingChecks || !agents) return;
     const checks = Map.groupBy(failingChecks, (check) => check.Node);
+    // Without a leader, the agent probes the nodes itself.
+    const gap = [gaps.checks, gaps.agents].find((one) => one?.isHidden || one?.isFailure);
     list.update(
       nodes.map((node) => {
         const agent = agents.get(node.Node);
         const found = (checks.get(node.Node) ?? []).filter((check) => !agent || check.CheckID !== "serfHealth");
         const worst = ["critical", "warning"].find((one) => found.some((check) => check.Status === one)) ?? "passing";
-        const [status, statusText] = NOT_ALIVE[agent?.State ?? withoutAgent] ?? [worst, found.length ? `${plural(found.length, "check")} not passing` : undefined];
+        const [status, statusText] = NOT_ALIVE[agent?.State ?? withoutAgent] ?? [asKnown(worst, gap), found.length ? `${plural(found.length, "check")} not passing` : undefined];
         return { ...node, status, statusText, server: agent?.Server, leader: agent?.Leader };
       }),
+      gaps.nodes,
     );
   }
 
   await Promise.all([
-    followLiveness(page, ({ Nodes, Outage }) => {
+    followLiveness(page, ({ Nodes, Outage }, gap) => {
+      gaps.agents = gap;
       agents = new Map(Nodes.map((one) => [one.Node, one]));
       withoutAgent = Outage ? "unknown" : "";
       if (Outage) { // an agent that is cut off has no catalog
@@ -57,11 +62,13 @@ export async function show(page) {
       }
       draw();
     }),
-    page.follow("/v1/catalog/nodes", (rows) => {
+    page.follow("/v1/catalog/nodes", (rows, gap) => {
+      gaps.nodes = gap;
       nodes = rows;
       draw();
     }),
-    page.follow(`/v1/health/state/any?filter=${encodeURIComponent('Status != "passing"')}`, (rows) => {
+    page.follow(`/v1/health/state/any?filter=${encodeURIComponent('Status != "passing"')}`, (rows, gap) => {
+      gaps.checks = gap;
       failingChecks = rows;
       draw();
     }),

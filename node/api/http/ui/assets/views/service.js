@@ -1,13 +1,14 @@
 // One service: its instances and checks, its last hour, its callers, upstreams and intentions, and a live tap.
 import { path } from "../api.js";
 import { go } from "../app.js";
-import { TRAFFIC_DENIED } from "../datacenters/selected.js";
-import { fill, h } from "../dom.js";
-import { onPorts } from "../intentions/rows.js";
+import { fill, h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
+import { ANY, notEnforced } from "../intentions/rows.js";
+import { conditionsOf, sourceName } from "../intentions/rule.js";
 import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
-import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, formatLoad, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
+import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, formatErrorRate, formatLoad, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { timeline } from "../history/list.js";
 import { shownName } from "../parts/accounts.js";
 import { badge, health, worst } from "../parts/badge.js";
@@ -16,12 +17,13 @@ import { auditButton } from "../history/audit.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
-import { empty } from "../parts/states.js";
+import { empty, none } from "../parts/states.js";
 import { onStatus } from "../status.js";
 import { serviceBreakdown } from "../traffic/breakdown.js";
 import { canaryCard } from "../traffic/canary.js";
 import { egressTable } from "../traffic/egress.js";
 import { historyCharts } from "../traffic/history.js";
+import { auditedServices, latestTotal, silenceOf } from "../traffic/live.js";
 import { liveTap } from "../traffic/tap.js";
 
 export async function show(page) {
@@ -29,20 +31,23 @@ export async function show(page) {
   const isMeshName = !/[:/]/.test(service);
   let rows = null;
   let traffic = null;
-  let isTrafficDenied = false;
+  let rowsGap = NOT_LOADED;
+  let trafficGap = NOT_LOADED;
+  let incoming; // from the history, which includes hidden callers
+  let matching = { rows: null, gap: NOT_LOADED };
   let kinds = new Map();
-  let callsFail = false;
-  let problems = [];
+  let troubles = [];
   let showsAll = false;
 
-  const concerns = (finding) => [finding.Service, finding.Source, ...finding.Callers].includes(service);
+  const nodes = () => (rows ?? []).map((row) => row.Node.Node);
+  const concerns = (finding) => [finding.Service, finding.Source, ...finding.Callers].includes(service) || (!finding.Service && nodes().includes(finding.Node));
   const summary = h("p", { class: "summary" });
   const findings = h("section", { class: "attention", "aria-label": "Needs attention", hidden: true });
   const canary = canaryCard(page, service);
   const instances = instanceTable(page, service, {
-    empty: () => empty("No instance is registered", h("code", {}, `lictor services register -name ${shellQuote(service)} -port …`)),
+    empty: (gap) => empty(gap, "No instance is registered", h("code", {}, `lictor services register -name ${shellQuote(service)} -port …`)),
   });
-  const charts = historyCharts(page, service);
+  const charts = historyCharts(page, service, { onHistory });
   const breakdown = serviceBreakdown(page, service);
   const tap = liveTap(page, service);
   const callers = h("section", { class: "card" });
@@ -56,67 +61,89 @@ export async function show(page) {
   page.title(shownName(service), auditButton(() => `service/${service}`), h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
   fill(page.root, summary, findings, canary.element, charts.element, instances.element, breakdown.element, h("div", { class: "cards" }, callers, callees, rules), timeline(page, { service }), leaving.element, egress, ingress, chain, tap.element);
 
+  function onHistory(history, gap) {
+    incoming = gap ? undefined : latestTotal(history);
+    draw();
+  }
+
   function draw() {
     const kind = kinds.get(service);
     if (isGateway(kind)) return go(serviceLink(service, kind), { replace: true });
     if (rows) drawHealth(kind);
-    else fill(summary, h("span", { class: "faint" }, "Loading instances…"));
+    else patch(summary, h("span", { class: "faint" }, "Loading instances…"));
+    drawFindings();
     drawCalls();
+    patch(rules, intentions(service, matching, auditedServices(traffic)));
     leaving.update(traffic);
     showEgress(egress, service, traffic?.Sidecars ?? []);
   }
 
   function drawHealth(kind) {
-    const healthy = rows.filter((row) => worst(row.Checks) === "passing").length;
-    const state = rows.length ? worst(rows.flatMap((row) => row.Checks)) : "none";
     const broken = rows.filter((row) => row.sidecar && (row.sidecar.Trouble || !row.sidecar.Ready)).length;
-    const instanceHealth = (rows.length > 0 || !kind) && health(state, rows.length ? `${healthy} of ${plural(rows.length, "instance")} healthy` : undefined);
-    const calls = callsFail ? "critical" : errorStatus(total(traffic?.Pairs.filter((pair) => pair.Destination === service) ?? []));
-    fill(summary, kindLabel(kind), " ", calls && [health(calls, ERROR_LABELS[calls]), " "], instanceHealth, " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
+    const callsFail = troubles.some((one) => isOutage(one) && one.Service === service && one.Callers?.length > 0);
+    const received = (trafficGap && incoming) || total(traffic?.Pairs.filter((pair) => pair.Destination === service) ?? []);
+    const calls = callsFail ? "critical" : errorStatus(received);
+    const isUnknown = (trafficGap?.isHidden || trafficGap?.isFailure) && !incoming;
+    const callHealth = calls ? health(calls, ERROR_LABELS[calls]) : isUnknown && health("none", trafficGap.isHidden ? "Calls hidden" : "Calls unknown");
+    patch(summary, kindLabel(kind), " ", callHealth && [callHealth, " "], (rows.length > 0 || !kind) && instanceHealth(rows, rowsGap), " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
     instances.element.hidden = kind === EXTERNAL && !rows.length;
   }
 
-  /** Show the findings about the service, and the causes of its failing calls. */
+  /** Show the findings about the service and its hosts, and the causes of its failing calls. */
   function drawFindings() {
-    const next = h("div", {}, cards(problems, { Pairs: [] }, null, { all: showsAll, showAll: () => ((showsAll = true), drawFindings()) }));
+    const problems = troubles.filter(concerns);
     findings.hidden = !problems.length;
-    if (next.textContent !== findings.textContent) fill(findings, [...next.children]); // keeps the focus and selected text
+    patch(findings, cards(problems, { Pairs: [] }, null, { all: showsAll, showAll: () => ((showsAll = true), drawFindings()) }));
   }
 
   function drawCalls() {
-    const fillPairList = (element, title, pairs, name, emptyText) =>
-      fill(
-        element,
-        h("h2", {}, title),
-        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, traffic ? emptyText : isTrafficDenied ? TRAFFIC_DENIED : "Loading…"),
-      );
+    const gap = trafficGap ?? silenceOf(traffic, nodes());
+    const pairList = (pairs, name, emptyText) => [
+      pairs.length > 0 && h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))),
+      (!pairs.length || gap) && none(gap, emptyText),
+    ];
     const all = traffic?.Pairs ?? [];
     const inbound = all.filter((pair) => pair.Destination === service);
     const unreported = unreportedServices(traffic).has(service);
-    fillPairList(callers, "Called by", inbound, "Source", unreported ? NOT_REPORTED : "No recent incoming calls.");
-    if (unreported && inbound.length) callers.append(h("p", { class: "after faint" }, COUNTED_BY_CALLERS));
+    patch(
+      callers,
+      h("h2", {}, "Called by"),
+      trafficGap?.isHidden && incoming && h("p", {}, h("b", {}, "All callers: "), describeIncoming(incoming)),
+      pairList(inbound, "Source", unreported ? NOT_REPORTED : "No recent incoming calls."),
+      unreported && inbound.length > 0 && h("p", { class: "after faint" }, COUNTED_BY_CALLERS),
+    );
     charts.setUnreported(unreported);
     tap.setUnreported(unreported);
-    fillPairList(callees, "Calls", all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
+    patch(callees, h("h2", {}, "Calls"), pairList(all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls."));
   }
 
   onStatus(({ Troubles }) => {
-    callsFail = Troubles.some((one) => isOutage(one) && one.Service === service && one.Callers?.length > 0);
-    if (rows) drawHealth(kinds.get(service));
-    problems = Troubles.filter(concerns);
-    drawCalls();
-    drawFindings();
+    troubles = Troubles;
+    draw();
   }, page.signal);
   await Promise.all([
     canary.follow(),
-    instances.follow((...latest) => (([rows, traffic, isTrafficDenied] = latest), draw())),
+    instances.follow((latest) => (({ rows, rowsGap, traffic, trafficGap } = latest), draw())),
     followKinds(page, (latest) => ((kinds = latest), draw())),
     charts.follow(),
     breakdown.follow(),
-    isMeshName && page.follow(path`/v1/connect/intentions/match?by=destination&name=${service}`, (data) => fill(rules, intentions(service, data[service] ?? []))),
-    isMeshName && page.follow(path`/v1/mesh/outside/${service}`, (paths) => showIngress(ingress, paths), { block: false, everyS: 30, onRemoteDenied: () => showIngress(ingress, []) }),
-    isMeshName && page.follow(path`/v1/discovery-chain/${service}`, ({ Chain }) => fill(chain, routes(Chain)), { block: false, everyS: 15 }),
+    isMeshName && page.follow(path`/v1/connect/intentions/match?by=destination&name=${service}`, (data, gap) => ((matching = { rows: data?.[service], gap }), draw()), { optional: true }),
+    isMeshName && page.follow(path`/v1/mesh/outside/${service}`, (paths) => showIngress(ingress, paths ?? []), { block: false, everyS: 30, optional: true }),
+    isMeshName && page.follow(path`/v1/discovery-chain/${service}`, (data, gap) => patch(chain, routes(data?.Chain, gap)), { optional: true }),
   ]);
+}
+
+function instanceHealth(rows, gap) {
+  if (!rows.length) return health("none", gap ? "No visible instances" : undefined);
+  const state = worst(rows.flatMap((row) => row.Checks));
+  if (state === "passing" && rows.some((row) => row.gap)) return health("unconfirmed");
+  const healthy = rows.filter((row) => worst(row.Checks) === "passing").length;
+  return health(state, `${healthy} of ${plural(rows.length, gap?.isHidden ? "visible instance" : "instance")} healthy`);
+}
+
+function describeIncoming(figures) {
+  const { calls, refusals, measured } = figures;
+  return [formatLoad(figures), calls > 0 && measured && `${formatErrorRate(figures)} errors`, refusals > 0 && `${rate(refusals)}/s rejected`].filter(Boolean).join(", ");
 }
 
 function callRow(pair, name, kind) {
@@ -141,7 +168,7 @@ function showIngress(element, paths) {
       !reached && h("p", { class: "why" }, `${route.Text}. ${route.Remedy}`),
     );
   };
-  fill(element, h("h2", {}, "Ingress routes"), h("ul", { class: "sides" }, paths.map(row)));
+  patch(element, h("h2", {}, "Ingress routes"), h("ul", { class: "sides" }, paths.map(row)));
 }
 
 function showEgress(element, service, sidecars) {
@@ -155,23 +182,26 @@ function showEgress(element, service, sidecars) {
       h("p", { class: "why" }, "Gateway ", h("a", { href: path`/ui/gateways/${link.sidecar.Service}` }, link.sidecar.Instance), link.CertificateExpires && [`. Its certificate, for ${link.CertificateNames.join(", ")}, expires `, ago(link.CertificateExpires)]),
       link.Trouble && h("p", { class: "why" }, link.Trouble),
     );
-  fill(element, h("h2", {}, "External service"), h("ul", { class: "sides" }, links.map(row)));
+  patch(element, h("h2", {}, "External service"), h("ul", { class: "sides" }, links.map(row)));
 }
 
-const routes = (chain) => [
+const routes = (chain, gap) => [
   h("h2", {}, "Routing"),
-  chain.Default
-    ? h("p", { class: "faint" }, "Calls go to all healthy instances. No routing is configured.")
-    : chainPicture(chain),
+  chain && !chain.Default ? chainPicture(chain) : none(gap, "Calls go to all healthy instances. No routing is configured."),
 ];
 
-const intentions = (service, rows) => [
+const intentions = (service, { rows, gap }, audited) => [
   h("h2", {}, "Who may call it"),
-  rows.length
-    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.SourcePeer && ` in peer ${row.SourcePeer}`, row.DestinationName === "*" && " (to any destination)", onPorts(row)), decision(row))))
-    : h("p", { class: "faint" }, "No intention matches this service, so the cluster's default policy applies."),
+  rows?.length ? h("ul", { class: "sides" }, rows.map(ruleRow)) : none(gap, "No intention matches this service, so the cluster's default policy applies."),
+  audited.has(service) && h("p", { class: "after warn-text" }, notEnforced([service])),
   h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ q: service })}` }, "Edit its intentions")),
 ];
+
+function ruleRow(row) {
+  const source = row.SourceName === ANY && !row.SourcePeer ? "Every service" : sourceName(row);
+  const destination = [row.DestinationName === ANY && " (to any destination)", row.DestinationService && ` to the instance ${row.DestinationName}`];
+  return h("li", {}, h("span", { class: "strong rule" }, h("bdi", {}, source), destination, conditionsOf(row)), decision(row));
+}
 
 function decision(row) {
   if (row.Permissions?.length) return badge(`By request, ${plural(row.Permissions.length, "rule")}`, "note");

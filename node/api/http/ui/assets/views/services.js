@@ -1,23 +1,24 @@
 // The service list, with health, rate, errors and latency.
-import { h } from "../dom.js";
-import { TRAFFIC_DENIED } from "../datacenters/selected.js";
+import { h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
 import { ERROR_CLASSES, ERROR_LABELS, errorStatus, formatErrorRate, isOutage, rateCell, shortMs, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { shownName } from "../parts/accounts.js";
-import { health, tag } from "../parts/badge.js";
+import { asKnown, health, tags } from "../parts/badge.js";
 import { count } from "../parts/format.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { onStatus } from "../status.js";
 import { figuresTable } from "../traffic/breakdown.js";
+import { followTraffic, incomingTotals } from "../traffic/live.js";
 
-const RANK = { critical: 0, warning: 1, none: 2, passing: 3 };
+const RANK = { critical: 0, warning: 1, none: 2, unconfirmed: 3, passing: 4 };
 
 /** `row.CallStatus`: critical or warning if calls fail, regardless of the health checks. `row.Missing`: it is used, but not registered. */
 function status(row) {
   if (row.ChecksCritical || row.Unreachable || row.CallStatus === "critical" || row.Missing) return "critical";
   if (row.ChecksWarning || row.CallStatus) return "warning";
-  return row.InstanceCount ? "passing" : "none";
+  return row.InstanceCount ? asKnown("passing", row.CatalogGap ?? row.CallsGap) : "none";
 }
 
 function statusText(row) {
@@ -26,11 +27,18 @@ function statusText(row) {
   if (row.Missing) return "Not registered";
   if (row.CallStatus) return ERROR_LABELS[row.CallStatus];
   if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
+  if (!row.InstanceCount && row.CatalogGap) return "No visible instances";
   return row.Kind === EXTERNAL && !row.InstanceCount ? "No health checks" : undefined;
 }
 
 const faint = (text = "–") => h("span", { class: "faint" }, text);
 const hasCalls = ({ Figures }) => Figures?.calls > 0 || Figures?.failureShare > 0;
+
+function withoutCalls({ Unreported, CallsGap, IsTotal }) {
+  if (Unreported) return "not reported";
+  if (!CallsGap || IsTotal) return "–";
+  return CallsGap.isHidden ? "hidden" : "unknown";
+}
 
 function errorCell(row) {
   if (!hasCalls(row)) return faint();
@@ -46,42 +54,51 @@ export async function show(page) {
     columns: [
       { title: "Service", cell: (row) => [shownName(row.Name), kindLabel(row.Kind)], sort: (row) => row.Name },
       { title: "Health", cell: (row) => health(status(row), statusText(row)), sort: (row) => RANK[status(row)] },
-      { title: "Calls/s", cell: (row) => (hasCalls(row) || row.Figures?.connections ? rateCell(row.Figures) : faint(row.Unreported ? "not reported" : "–")), sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
+      { title: "Calls/s", cell: (row) => (hasCalls(row) || row.Figures?.connections ? rateCell(row.Figures) : faint(withoutCalls(row))), sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
       { title: "Errors", cell: errorCell, sort: (row) => -(row.Figures?.failureShare ?? 0), end: true, wide: true, short: true },
       { title: "p99", cell: (row) => (row.Figures?.p99 ? shortMs(row.Figures.p99) : faint()), sort: (row) => -(row.Figures?.p99 ?? 0), end: true, wide: true, short: true },
-      { title: "Instances", cell: (row) => count(row.InstanceCount), sort: (row) => row.InstanceCount, end: true, wide: true },
-      { title: "Nodes", cell: (row) => count(row.Nodes.length), sort: (row) => row.Nodes.length, end: true, wide: true },
-      { title: "Tags", cell: (row) => row.Tags.slice(0, 6).map(tag), wide: true },
+      { title: "Instances", cell: (row) => (row.InstanceCount || !row.CatalogGap ? count(row.InstanceCount) : faint()), sort: (row) => row.InstanceCount, end: true, wide: true },
+      { title: "Nodes", cell: (row) => (row.Nodes.length || !row.CatalogGap ? count(row.Nodes.length) : faint()), sort: (row) => row.Nodes.length, end: true, wide: true },
+      { title: "Tags", cell: (row) => tags(row.Tags, 6), wide: true },
     ],
     key: (row) => row.Name,
     text: (row) => [row.Name, shownName(row.Name), row.Kind, ...row.Tags, ...row.Nodes].join(" "),
     open: (row) => serviceLink(row.Name, row.Kind),
     filters: [["Failing", (row) => status(row) === "critical"], ["Warning", (row) => row.ChecksWarning > 0 || row.CallStatus === "warning"], ["Gateways", (row) => isGateway(row.Kind)], ["External", (row) => row.Kind === EXTERNAL]],
-    empty: () => empty("No services yet", "Register one: ", h("code", {}, "lictor services register -name web -port 80")),
+    empty: (gap) => empty(gap, "No services yet", "Register one: ", h("code", {}, "lictor services register -name web -port 80")),
   });
   services.element.classList.add("services");
   const kubernetes = figuresTable("Kubernetes Service", (row) => serviceLink(row.Name));
-  page.root.append(services.element, kubernetes.element);
+  const trafficNote = h("p", { class: "faint", hidden: true });
+  page.root.append(services.element, trafficNote, kubernetes.element);
   let catalogRows = null;
+  let catalogGap = null;
+  let trafficGap = NOT_LOADED;
   let failing = new Set();
   let missing = new Set();
   let kinds = new Map();
   let figures = new Map();
   let unreported = new Set();
+  const incoming = incomingTotals(page, () => draw());
+  const figuresOf = (name) => incoming.totals.get(name) ?? figures.get(name);
   const describe = (row) => ({
     ...row,
     Kind: kinds.get(row.Name) ?? row.Kind,
-    Figures: figures.get(row.Name),
+    Figures: figuresOf(row.Name),
     Unreported: unreported.has(row.Name),
-    CallStatus: failing.has(row.Name) ? "critical" : errorStatus(figures.get(row.Name)),
+    CallStatus: failing.has(row.Name) ? "critical" : errorStatus(figuresOf(row.Name)),
     Missing: missing.has(row.Name),
+    CatalogGap: catalogGap,
+    CallsGap: trafficGap,
+    IsTotal: incoming.totals.has(row.Name),
   });
   const draw = () => {
     if (!catalogRows) return;
     // Gateways that are not running, and external services that are only a destination, are not in the catalog.
     const registered = new Set(catalogRows.map((row) => row.Name));
     const declared = [...kinds.keys()].filter((name) => !registered.has(name)).map((Name) => ({ Name, InstanceCount: 0, Nodes: [], Tags: [] }));
-    services.update([...catalogRows, ...declared].map(describe));
+    incoming.watch(trafficGap?.isHidden ? [...registered] : []);
+    services.update([...catalogRows, ...declared].map(describe), catalogGap);
   };
   followKinds(page, (latest) => ((kinds = latest), draw()));
   onStatus(({ Troubles }) => {
@@ -89,13 +106,16 @@ export async function show(page) {
     missing = new Set(Troubles.filter(({ Cause }) => Cause === "not-registered").map(({ Service }) => Service));
     draw();
   }, page.signal);
-  const onTraffic = (traffic) => {
+  const onTraffic = (traffic, gap) => {
+    trafficGap = gap;
+    patch(trafficNote, gap?.text).hidden = Boolean(traffic);
     [figures, unreported] = [totalsByService(traffic), unreportedServices(traffic)];
-    kubernetes.update(traffic.KubernetesServices ?? []);
+    kubernetes.update(traffic?.KubernetesServices ?? []);
     draw();
   };
-  page.follow("/v1/mesh/traffic", onTraffic, { block: false, everyS: 4, onRemoteDenied: () => services.element.before(h("p", { class: "faint" }, TRAFFIC_DENIED)) });
-  await page.follow("/v1/internal/ui/services", (rows) => {
+  followTraffic(page, onTraffic, { block: false, everyS: 4 });
+  await page.follow("/v1/internal/ui/services", (rows, gap) => {
+    catalogGap = gap;
     catalogRows = rows.filter((row) => row.Kind !== "connect-proxy");
     draw();
   });

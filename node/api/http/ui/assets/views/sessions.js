@@ -1,7 +1,8 @@
 // The sessions view: each session's locks and checks, and a button to destroy it.
-import { path, send } from "../api.js";
+import { path, read, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { fill, h } from "../dom.js";
+import { h, patch } from "../dom.js";
+import { NOT_LOADED } from "../gaps.js";
 import { keyLink } from "../keys/names.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
@@ -12,20 +13,40 @@ import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { toast } from "../parts/toast.js";
 
+const LOCKS = "/v1/internal/ui/locks";
 const KEYS_SHOWN = 50;
 const checksOf = (row) => [...(row.NodeChecks ?? []), ...(row.ServiceChecks ?? []).map((one) => one.ID)];
+
+/** Return the `keys` that a session holds now, and their `gap`. */
+async function locksOf({ ID }) {
+  const { data, gap } = await read(LOCKS);
+  return { keys: data.filter((row) => row.Session === ID).map((row) => row.Key), gap };
+}
+
+function describeLocks({ keys, gap }) {
+  if (keys.length) return `Holds ${gap ? "at least " : ""}${plural(keys.length, "key")}`;
+  return gap ? "It may hold keys that you cannot see" : "Holds no locks";
+}
+
+function describeEnd({ Behavior }, { keys, gap }) {
+  const fate = `will be ${Behavior === "delete" ? "deleted" : "released"}, and another program may take over.`;
+  if (!keys.length && !gap) return "It holds no locks.";
+  return [keys.length > 0 && `${plural(keys.length, "key")} it holds ${fate} `, gap && `It may hold keys that you cannot see. They ${fate} ${gap.text}`];
+}
 
 export async function show(page) {
   let sessions = null;
   let held = new Map(); // the keys that each session has locked
   let opened = null;
+  let sessionsGap = NOT_LOADED;
+  let locksGap = NOT_LOADED;
 
   page.title("Sessions");
   const list = table({
     label: "Sessions",
     columns: [
       { title: "Session", cell: (row) => [row.Name && h("span", { dir: "auto" }, row.Name), h("code", { class: row.Name ? "under-name" : null }, row.ID)], sort: (row) => row.Name || row.ID },
-      { title: "Holds", cell: (row) => (row.keys.length ? h("span", { dir: "auto" }, row.keys.length > 1 ? plural(row.keys.length, "key") : row.keys[0]) : h("span", { class: "faint" }, "nothing")), sort: (row) => -row.keys.length },
+      { title: "Holds", cell: (row) => (row.keys.length ? h("span", { dir: "auto" }, row.keys.length > 1 ? plural(row.keys.length, "key") : row.keys[0]) : h("span", { class: "faint" }, row.gap ? "unknown" : "nothing")), sort: (row) => -row.keys.length },
       { title: "Node", cell: (row) => row.Node, sort: (row) => row.Node, wide: true },
       { title: "TTL", cell: (row) => row.TTL || h("span", { class: "faint" }, "none"), wide: true },
       { title: "Keys when it ends", cell: (row) => (row.Behavior === "delete" ? badge("Deleted", "warn") : "Released"), sort: (row) => row.Behavior, wide: true },
@@ -34,7 +55,7 @@ export async function show(page) {
     text: (row) => [row.Name, row.ID, row.Node, ...row.keys].join(" "),
     open: (row) => () => look(row),
     filters: [["Holding locks", (row) => row.keys.length > 0]],
-    empty: () => empty("No sessions", "A session lets one application hold a lock on a key while the application and its node are healthy: ", h("code", {}, "lictor lock app/leader COMMAND")),
+    empty: (gap) => empty(gap, "No sessions", "A session lets one application hold a lock on a key while the application and its node are healthy: ", h("code", {}, "lictor lock app/leader COMMAND")),
   });
   page.root.append(list.element);
 
@@ -46,20 +67,21 @@ export async function show(page) {
   }
 
   function details(row) {
-    if (!row) return h("p", {}, "This session has ended.");
+    if (!row) return h("p", {}, sessionsGap ? `This session has ended, or is no longer visible. ${sessionsGap.text}` : "This session has ended.");
     const term = (name, ...text) => [h("dt", {}, name), h("dd", {}, text)];
     const checks = checksOf(row);
     return [
       h("dl", { class: "terms" }, term("ID", h("code", {}, row.ID)), term("Node", row.Node), term("TTL", row.TTL || "none: it does not expire"), term("Depends on", checks.length ? `${checks.length > 1 ? "the checks" : "the check"} ${checks.join(", ")}` : "no check"), term("Lock delay", `${row.LockDelay / 1e9} s`)),
-      h("section", {}, h("h3", {}, row.keys.length ? `Holds ${plural(row.keys.length, "key")}` : "Holds no locks"), h("ul", { class: "sides" }, row.keys.slice(0, KEYS_SHOWN).map((key) => h("li", {}, h("a", { href: keyLink(key), dir: "auto" }, key)))), row.keys.length > KEYS_SHOWN && h("p", { class: "hint" }, `and ${count(row.keys.length - KEYS_SHOWN)} more`)),
-      h("div", {}, h("button", { class: "button quiet-danger", type: "button", onclick: () => end(row) }, icon("remove"), "End this session")),
+      h("section", {}, h("h3", {}, describeLocks(row)), row.gap && h("p", { class: "hint" }, row.gap.text), h("ul", { class: "sides" }, row.keys.slice(0, KEYS_SHOWN).map((key) => h("li", {}, h("a", { href: keyLink(key), dir: "auto" }, key)))), row.keys.length > KEYS_SHOWN && h("p", { class: "hint" }, `and ${count(row.keys.length - KEYS_SHOWN)} more`)),
+      h("div", {}, h("button", { class: "button quiet-danger", type: "button", onclick: () => end(row).catch((error) => toast(error.message, "bad")) }, icon("remove"), "End this session")),
     ];
   }
 
-  function end(row) {
-    const what = row.keys.length ? `${plural(row.keys.length, "key")} it holds will be ${row.Behavior === "delete" ? "deleted" : "released"}, and another program may take over.` : "It holds no locks.";
+  async function end(row) {
+    let named = await locksOf(row);
+    const effect = h("p", {}, describeEnd(row, named));
     return dialog("End this session?", (close) => [
-      h("p", {}, what),
+      effect,
       form({
         fields: [],
         action: "End session",
@@ -67,6 +89,10 @@ export async function show(page) {
         scope: scopeNote(false),
         cancel: close,
         submit: async () => {
+          const before = named;
+          named = await locksOf(row);
+          patch(effect, describeEnd(row, named));
+          if (JSON.stringify(named) !== JSON.stringify(before)) throw new Error("Its locks have changed meanwhile. Check them, and confirm again.");
           await send("PUT", path`/v1/session/destroy/${row.ID}`);
           toast(`Session ${row.Name || row.ID} ended`);
           document.querySelectorAll("dialog").forEach((one) => one.close());
@@ -77,22 +103,19 @@ export async function show(page) {
 
   function draw() {
     if (!sessions) return;
-    const rows = sessions.map((row) => ({ ...row, keys: held.get(row.ID) ?? [] }));
-    list.update(rows);
-    if (!opened) return;
-    const row = rows.find((one) => one.ID === opened.id);
-    const mark = JSON.stringify(row ?? null);
-    if (opened.inside.dataset.mark === mark) return;
-    opened.inside.dataset.mark = mark;
-    fill(opened.inside, details(row));
+    const rows = sessions.map((row) => ({ ...row, keys: held.get(row.ID) ?? [], gap: locksGap }));
+    list.update(rows, sessionsGap);
+    if (opened) patch(opened.inside, details(rows.find((one) => one.ID === opened.id)));
   }
 
   await Promise.all([
-    page.follow("/v1/session/list", (rows) => {
+    page.follow("/v1/session/list", (rows, gap) => {
+      sessionsGap = gap;
       sessions = rows;
       draw();
     }),
-    page.follow("/v1/internal/ui/locks", (rows) => {
+    page.follow(LOCKS, (rows, gap) => {
+      locksGap = gap;
       held = Map.groupBy(rows, (row) => row.Session);
       for (const [id, keys] of held) held.set(id, keys.map((row) => row.Key));
       draw();

@@ -1,6 +1,6 @@
 // Reads and writes the fields of an entry by dotted path, such as "TLS.MinVersion". Other fields are left alone.
 
-export const isObject = (value) => Boolean(value) && typeof value === "object" && !Array.isArray(value);
+export const isObject = (value) => Boolean(value) && Object.getPrototypeOf(value) === Object.prototype;
 
 /** Whether a value means "not set". The number 0 is a value. */
 export const isUnset = (value) => value === undefined || value === null || value === "" || value === false || (Array.isArray(value) && !value.length);
