@@ -177,12 +177,12 @@ class MeshReports:
     async def stop(self) -> None:
         """Cancel the probes in flight, and hand the servers the calls since the last report."""
         await self._tasks.close()
-        if pairs := self._traffic.pairs(time.time()):
+        now = time.time()
+        last = AgentTraffic(self._traffic.pairs(now), (), self._since, self._traffic.egress(now))
+        if last.pairs or last.egress:
             with contextlib.suppress(NodeError, TimeoutError):
                 async with asyncio.timeout(LAST_REPORT_S):
-                    await call_operator(
-                        self._backend, RememberCalls(to_msgpack(AgentTraffic(pairs, (), self._since)))
-                    )
+                    await call_operator(self._backend, RememberCalls(to_msgpack(last)))
 
     def queue_calls(self, calls: Sequence[TappedCall]) -> None:
         """Queue the calls that taps have captured, for `forward_calls`."""

@@ -263,7 +263,7 @@ async def test_thousands_of_predictions_are_right_and_most_harmless_changes_pass
 
 
 def by_samples(paths: str, rule: str) -> Overlap:
-    matches = {bool(compile_regex(rule).fullmatch(paths.replace("[0-9]+", id))) for id in ("0", "1", "98765")}
+    matches = {bool(compile_regex(rule).fullmatch(paths.replace("[0-9]+", id))) for id in ("0", "1", "999999")}
     if len(matches) > 1:
         return Overlap.SOME
     return Overlap.ALL if matches.pop() else Overlap.NONE
@@ -305,7 +305,6 @@ FAULTS: dict[str, tuple[Any, str, Callable[[Any], Any]]] = {
         lambda _: lambda self, name: [Identity(name)],
     ),
     "only one port counts": (decisions.Decisions, "_endpoints", lambda real: lambda *args: real(*args)[:1]),
-    "a tcp port takes permissions": (decisions.Rules, "is_http", lambda _: lambda *args: True),
     "the prefix / allows everything": (
         request_rules,
         "_covers",

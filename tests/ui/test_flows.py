@@ -186,6 +186,28 @@ async def test_an_intention_is_created_after_previewing_its_effect(shop: Node, p
     assert made["Action"] == "deny"
 
 
+async def test_the_preview_knows_an_instance_by_its_id(empty: Node, page: Page) -> None:
+    await empty.put("/v1/agent/service/register", {"Name": "web", "ID": "web-1"})
+    await empty.put(EXACT + "web", {"Action": "allow"})
+    backend_of(empty).traffic = meshes.traffic([meshes.pair("web", "api", 2.0)])
+    await page.goto("/ui/intentions")
+    await page.get_by_role("button", name="New intention").click()
+    panel = page.get_by_role("dialog", name="New intention")
+    await panel.get_by_label("From").fill("web-1")
+    await panel.get_by_label("To", exact=True).fill("api")
+    await panel.get_by_role("radio", name="Denied").check()
+    await expect(panel).to_contain_text("May block calls")
+    await expect(panel).to_contain_text("web:web-1 => api: denies it")
+
+
+async def test_the_allow_button_names_a_denial_for_one_instance(empty: Node, page: Page) -> None:
+    await empty.put(EXACT + "web:web-1", {"Action": "deny"})
+    backend_of(empty).traffic = meshes.traffic([meshes.refused("web", "api", 2.0)])
+    await page.goto("/ui/mesh")
+    await page.get_by_role("region", name="Needs attention").get_by_role("button", name="Allow web to").click()
+    await expect(page.get_by_text("decides these calls for one instance").first).to_be_visible()
+
+
 async def test_an_intention_is_limited_to_named_ports(shop: Node, page: Page) -> None:
     await page.goto("/ui/intentions")
     await page.get_by_role("button", name="New intention").click()

@@ -15,7 +15,6 @@ from cli.commands.apply.entry_jwt import entry_jwts
 from cli.commands.intentions.prediction import OLDER_AGENT, simulation_of
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
-from node.migration.importing.shared_jwt import allows
 from node.observability.traffic.learn import learned_intentions, unused_permissions
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.model.values.predictions import CALLS_SINCE_HEADER
@@ -92,7 +91,7 @@ class SafePlan:
 
     def _as_written(self, row: Row) -> Row:
         """Add the entry's JWT, which an intention inherits when it is written."""
-        jwt = self._entry_jwts.get(row.name.partition(" => ")[2]) if allows(row) else None
+        jwt = self._entry_jwts.get(row.name.partition(" => ")[2]) if row.fields.get("Action") != "deny" else None
         return dataclasses.replace(row, fields={"JWT": jwt, **row.fields}) if jwt else row
 
 

@@ -12,9 +12,13 @@ from node.errors import BadRequest
 from raftstate.acl import WRITE
 from raftstate.acl.rules import INTENTION
 from raftstate.model.proxy.traffic import ObservedRequest
+from raftstate.model.proxy.transparent import EgressCounts
+from raftstate.model.values.name_case import name_key
 
 ENVOY_CALLER = ""
 """The source of the pair that records until when a service has had an Envoy, which does not report its callers."""
+EGRESS = "\0"
+"""Stands for all hosts outside the mesh. The destination of a pair with such a host begins with it."""
 
 
 class RememberedPair(msgspec.Struct, frozen=True, array_like=True):
@@ -33,6 +37,21 @@ class RememberedPair(msgspec.Struct, frozen=True, array_like=True):
     def last(self) -> float:
         """When it last had a call, whether admitted or not."""
         return max(self.last_call, self.last_refusal)
+
+    def as_egress(self) -> EgressCounts:
+        """Return the counts of a pair whose destination is an `egress_destination`."""
+        host, _, port = self.destination.removeprefix(EGRESS).rpartition(" ")
+        return EgressCounts(host, int(port) if port.isdecimal() else 0, self.calls, last_connection=self.last_call)
+
+
+def egress_destination(host: str, port: int) -> str:
+    """Return the destination of a pair with a host outside the mesh."""
+    return f"{EGRESS}{host} {port}"
+
+
+def group_of(destination: str) -> str:
+    """Return the key by which the calls to a destination are looked up."""
+    return EGRESS if destination.startswith(EGRESS) else name_key(destination)
 
 
 class Coverage(msgspec.Struct, frozen=True):
@@ -111,7 +130,7 @@ class GetCallEvidence(OperatorRpc[Any], frozen=True):
 
     spec = Spec("mesh.evidence", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
     services: tuple[str, ...] | None = None
-    """The destinations, in any spelling; None for all."""
+    """The destinations, in any spelling, or `EGRESS`; None for all services."""
     callers: tuple[str, ...] = ()
     """The further services whose instances are needed."""
     paths: bool = False

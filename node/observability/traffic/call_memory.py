@@ -11,15 +11,25 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from node.backend.protocol.call_rpcs import ENVOY_CALLER, Coverage, Cursor, RememberedCalls, RememberedPair
+from node.backend.protocol.call_rpcs import (
+    EGRESS,
+    ENVOY_CALLER,
+    Coverage,
+    Cursor,
+    RememberedCalls,
+    RememberedPair,
+    egress_destination,
+    group_of,
+)
 from node.backend.protocol.reports import AgentTraffic
 from node.observability.traffic.ledger import KEEP_S, combined_requests
 from node.observability.traffic.uncounted import ENVOY
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
-from raftstate.model.values.name_case import name_key
 
 PAIRS_MAX = 100_000
 REQUESTS_MAX = 500_000
+EGRESS_PAIRS_MAX = 20_000
+"""Further hosts outside the mesh count together, so that a crawler cannot displace the calls between services."""
 NAME_CHARS_MAX = 600
 NODES_MAX = 50_000
 PAGE_ROWS = 20_000
@@ -36,7 +46,7 @@ class CallMemory:
         """``id`` distinguishes this process's `Cursor` from that of the server's earlier ones."""
         self._id = id
         self._by_destination: dict[str, dict[Key, RememberedPair]] = {}
-        """By `name_key`."""
+        """By `group_of`."""
         self._versions: dict[Key, int] = {}
         """The version at which each pair has last changed, in that order."""
         self._version = 0
@@ -63,8 +73,9 @@ class CallMemory:
         for pair in pairs:
             if pair.last < now - KEEP_S or max(len(pair.source), len(pair.destination)) > NAME_CHARS_MAX:
                 continue
+            pair = self._without_surplus_host(pair)
             key = pair.source, pair.destination
-            old = self._by_destination.get(name_key(pair.destination), {}).get(key)
+            old = self._by_destination.get(group_of(pair.destination), {}).get(key)
             if old is None and len(self._versions) >= PAIRS_MAX:
                 self.coverage = replace(self.coverage, lost_at=now)
                 continue
@@ -74,11 +85,17 @@ class CallMemory:
             is_news = old is None or outline_of(new) != outline_of(old)
             self.has_news |= is_news
             self._requests += len(new.requests) - (len(old.requests) if old else 0)
-            self._by_destination.setdefault(name_key(pair.destination), {})[key] = new
+            self._by_destination.setdefault(group_of(pair.destination), {})[key] = new
             if is_own or is_news:
                 self._version += 1
                 self._versions.pop(key, None)
                 self._versions[key] = self._version
+
+    def _without_surplus_host(self, pair: RememberedPair) -> RememberedPair:
+        if not pair.destination.startswith(EGRESS) or (pair.source, pair.destination) in self._versions:
+            return pair
+        is_full = len(self._by_destination.get(EGRESS, ())) >= EGRESS_PAIRS_MAX
+        return replace(pair, destination=egress_destination("", 0)) if is_full else pair
 
     def _within_limit(self, pair: RememberedPair, old: RememberedPair | None) -> RememberedPair:
         known = old.requests if old else ()
@@ -130,7 +147,7 @@ class CallMemory:
         rows = 0
         while changed and rows < PAGE_ROWS:
             key, known = changed.pop()
-            pair = self._by_destination[name_key(key[1])][key]
+            pair = self._by_destination[group_of(key[1])][key]
             page.append(pair)
             rows += 1 + len(pair.requests)
         return RememberedCalls(tuple(page), None if changed else self.coverage, Cursor(self._id, known))
@@ -178,7 +195,7 @@ def pairs_in(
 ) -> Iterator[RememberedPair]:
     """Yield the calls in a report that arrived ``at`` a Unix time. A connection that is open counts as a call."""
     for pair in report.pairs:
-        if destinations is None or name_key(pair.destination) in destinations:
+        if destinations is None or group_of(pair.destination) in destinations:
             yield RememberedPair(
                 pair.source,
                 pair.destination,
@@ -189,9 +206,14 @@ def pairs_in(
                 pair.last_audited,
                 pair.requests if with_paths else (),
             )
+    for row in report.egress if destinations is None or EGRESS in destinations else ():
+        if (counts := row.counts).connections:
+            destination = egress_destination(counts.host, counts.port)
+            last = max(counts.last_connection, at) if counts.active else counts.last_connection
+            yield RememberedPair(row.source, destination, calls=counts.connections, last_call=last)
     for proxy in report.sidecars:
         is_envoy_sidecar = proxy.uncounted == ENVOY and not proxy.kind
-        if is_envoy_sidecar and (destinations is None or name_key(proxy.service) in destinations):
+        if is_envoy_sidecar and (destinations is None or group_of(proxy.service) in destinations):
             yield RememberedPair(ENVOY_CALLER, proxy.service, last_call=at)
 
 
@@ -204,7 +226,8 @@ def outline_of_report(report: AgentTraffic) -> int:
     """Like `outline_of`, as a hash. It spares a server from adding every report."""
     pairs = [(row.source, row.destination, len(row.requests), not row.calls, not row.audited) for row in report.pairs]
     envoys = [proxy.service for proxy in report.sidecars if proxy.uncounted == ENVOY]
-    return hash((report.since, *pairs, *envoys))
+    hosts = {(row.source, row.counts.host, row.counts.port, not row.counts.connections) for row in report.egress}
+    return hash((report.since, frozenset(hosts), *pairs, *envoys))
 
 
 def without_paths(pair: RememberedPair) -> RememberedPair:

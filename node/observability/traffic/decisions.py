@@ -14,7 +14,7 @@ from node.backend.selection.proxy_settings import mode_of
 from node.observability.traffic.request_rules import Rule, rule_of
 from proxy.authz import Decision, Policy, compile_policy
 from proxy.authz.intentions import denied_on_tcp_port
-from proxy.authz.other_spellings import destination_of, source_of
+from proxy.authz.other_spellings import destination_of, has_capitals, source_of
 from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
@@ -79,6 +79,12 @@ class Decisions:
                 for service, instance in (source_of(row), destination_of(row)):
                     self._named.setdefault(name_key(service), {})[instance] = None
 
+        self._settled = _settled_pairs(before, after)
+
+    def is_settled(self, source: str, service: str) -> bool:
+        """Whether a pair's decision certainly stays. It spares a change of ``*`` from deciding every pair."""
+        return (source, service) in self._settled
+
     def between(self, source: str, service: str) -> list[tuple[Side, Side]]:
         """Return each distinct pair of an old and a new decision. ``source`` is named as in the traffic."""
         found = {}
@@ -130,3 +136,14 @@ class Decisions:
         if decision.permissions and port and not rules.is_http(service, instance, port):
             return denied_on_tcp_port(decision, port)
         return decision
+
+
+def _settled_pairs(before: Rules, after: Rules) -> set[tuple[str, str]]:
+    """Return the pairs whose own intention outranks all that change, and applies to every port."""
+    rows = (*before.intentions, *after.intentions)
+    kept = set(map(id, before.intentions)) & set(map(id, after.intentions))
+    changed = {destination_of(row)[0] for row in rows if id(row) not in kept}
+    if has_capitals(rows) or before.entries != after.entries:
+        return set()
+    own = (row for row in before.intentions if not (row.source_scope or row.destination_service or row.ports))
+    return {(row.source_name, row.destination_name) for row in own if row.destination_name not in changed}

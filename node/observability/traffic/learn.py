@@ -28,7 +28,7 @@ from raftstate.model.values.identity import Identity
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
 
-JOINED_CHARS_MAX = 500
+JOINED_CHARS_MAX = 2000
 """The length of a regex that joins several paths, if an intention would otherwise have too many permissions."""
 
 
@@ -165,15 +165,16 @@ def _match_of(path: str) -> HTTPMatch:
 
 
 def _joined(matches: Iterable[HTTPMatch]) -> Iterator[HTTPMatch]:
-    """Join the paths that have the same methods and the same first segment into a few regexes."""
-    groups: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    """Join the paths that have the same methods into a few regexes. Those with one segment stay as they are."""
+    groups: dict[tuple[str, ...], list[str]] = {}
     for match in matches:
         regex = match.path_regex or allowing_regex(match.path_exact)
-        if ";" in regex or "%" in regex:  # these change how the whole regex is matched
+        changes_matching = ";" in regex or "%" in regex  # these affect how the whole regex is matched
+        if changes_matching or match.path_exact.count("/") == 1:
             yield match
         else:
-            groups.setdefault((regex.split("/")[1], match.methods), []).append(regex)
-    for (_, methods), regexes in sorted(groups.items()):
+            groups.setdefault(match.methods, []).append(regex)
+    for methods, regexes in sorted(groups.items()):
         lines = [regexes[0]]
         for regex in regexes[1:]:
             if len(lines[-1]) + len(regex) < JOINED_CHARS_MAX:

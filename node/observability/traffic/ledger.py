@@ -307,11 +307,27 @@ class _Calls(Protocol):
 
 def combined_requests(parts: Sequence[_Calls]) -> tuple[ObservedRequest, ...]:
     """Merge the requests of one pair. The paths of one part must not pass for those of another that relayed TCP."""
-    known = {part.requests: None for part in parts if part.requests}
+    known = [part.requests for part in parts if part.requests]
     relayed = [part.last_call for part in parts if part.protocol == "tcp" and part.last_call and not part.requests]
-    if known and relayed:
-        known[ObservedRequest(*UNRECORDED, max(relayed)),] = None
-    return merge_requests(known) if len(known) > 1 else next(iter(known), ())
+    if not known:
+        return ()
+    if relayed:
+        known.append((ObservedRequest(*UNRECORDED, max(relayed)),))
+    if len(known) == 1 or (len(known) == 2 and _is_later(*known)):
+        return known[-1]
+    return merge_requests(known)
+
+
+def _is_later(old: Sequence[ObservedRequest], new: Sequence[ObservedRequest]) -> bool:
+    """Whether two tables have the same rows, and none is older in the second. That is the usual case."""
+    if len(old) != len(new):
+        return False
+    for first, second in zip(old, new, strict=True):
+        if first.pattern != second.pattern or first.path != second.path or first.method != second.method:
+            return False
+        if (second.last <= first.last or second.once) and first != second:
+            return False
+    return True
 
 
 def _row(

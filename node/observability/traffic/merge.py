@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from node.backend.protocol.access_settings import differences
-from node.backend.protocol.call_rpcs import ENVOY_CALLER, RememberedPair
+from node.backend.protocol.call_rpcs import EGRESS, ENVOY_CALLER, RememberedPair
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from node.observability.traffic import older
 from node.observability.traffic.caller_side import pairs_by_key, reports_calls
@@ -92,22 +92,37 @@ def _egress_rows(reports: Iterable[tuple[str, AgentTraffic]]) -> list[dict[str, 
         for row in report.egress:
             grouped.setdefault((row.source, row.counts.host, row.counts.port), []).append(row.counts)
     return [
-        {
-            "Source": source,
-            "Host": host,
-            "Port": port,
-            "Connections": counts.connections,
-            "Failed": counts.failed,
-            "Active": counts.active,
-            "LastConnection": time_text(counts.last_connection),
-            "Blocked": counts.blocked,
-            "LastBlocked": time_text(counts.last_blocked),
-            "BlockedBy": counts.blocked_by,
-            "BlockedText": BLOCK_REASONS.get(counts.blocked_by, ""),
-        }
-        for (source, host, port), parts in sorted(grouped.items())
+        _egress_row(source, counts)
+        for (source, _, _), parts in sorted(grouped.items())
         for counts in merged_egress(tuple(parts))
     ]
+
+
+def with_remembered_egress(rows: Iterable[dict[str, Any]], pairs: Iterable[RememberedPair]) -> list[dict[str, Any]]:
+    """Add the connections that the servers remember to the items of ``Egress``."""
+    merged = {(row["Source"], row["Host"], row["Port"]): row for row in rows}
+    for pair in pairs:
+        old = _egress_row(pair.source, pair.as_egress())
+        key = pair.source, old["Host"], old["Port"]
+        row = merged.get(key, old)
+        merged[key] = row | {name: max(row[name], old[name]) for name in ("Connections", "LastConnection")}
+    return [merged[key] for key in sorted(merged)]
+
+
+def _egress_row(source: str, counts: EgressCounts) -> dict[str, Any]:
+    return {
+        "Source": source,
+        "Host": counts.host,
+        "Port": counts.port,
+        "Connections": counts.connections,
+        "Failed": counts.failed,
+        "Active": counts.active,
+        "LastConnection": time_text(counts.last_connection),
+        "Blocked": counts.blocked,
+        "LastBlocked": time_text(counts.last_blocked),
+        "BlockedBy": counts.blocked_by,
+        "BlockedText": BLOCK_REASONS.get(counts.blocked_by, ""),
+    }
 
 
 def _proxy_state(node: str, sidecar: SidecarState) -> ProxyState:
@@ -146,8 +161,11 @@ def seen_of(
         uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
             pairs.setdefault((pair.source, pair.destination), []).append(pair)
+    egress = []
     for old in remembered:
-        if old.source != ENVOY_CALLER:
+        if old.destination.startswith(EGRESS):
+            egress.append(old)
+        elif old.source != ENVOY_CALLER:
             rows = pairs.setdefault((old.source, old.destination), [])
             rows.append(from_fields_of(PairTraffic, old, calls=max(0, old.calls - sum(row.calls for row in rows))))
     is_local = (key for key in sorted(pairs) if key[1] in local or not split_qualified_name(key[1])[1])
@@ -156,7 +174,7 @@ def seen_of(
         "Since": since,
         "Silent": sorted(silent),
         "Uncounted": sorted(uncounted),
-        "Egress": _egress_rows(reports),
+        "Egress": with_remembered_egress(_egress_rows(reports), egress),
     }
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from node.observability.traffic.decisions import OTHER_SERVICE, Entries, Rules
 from node.observability.traffic.egress import EGRESS_KINDS
 from node.observability.traffic.simulate import Evidence, Gap, Prediction
+from raftstate.entries.kinds.mesh import is_mesh_only
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.model.values.name_case import name_key
 from raftstate.state.intention_tables import intention_key
@@ -25,7 +26,9 @@ class Proposal:
         self.entries_after = entries_after
         keys = () if entries_before is entries_after else {*entries_before, *entries_after}
         entries = [key for key in keys if entries_before.get(key) != entries_after.get(key)]
-        self.changes_egress = any(self._affects_egress(*key) for key in entries)
+        egress_kinds = {kind for kind, name in entries if self._affects_egress(kind, name)}
+        self.changes_egress = bool(egress_kinds)
+        self.narrows_egress = self.changes_egress and (egress_kinds != {"mesh"} or _is_mesh_only(entries_after))
         self._named = _changed_destinations(before, after)
         self._named |= {name for kind, name in entries if kind == "service-defaults"}
         self._named |= {WILDCARD for kind, _ in entries if kind == "proxy-defaults"}
@@ -33,6 +36,8 @@ class Proposal:
         """The services whose callers may be affected; None for all."""
 
     def _affects_egress(self, kind: str, name: str) -> bool:
+        if kind == "mesh":
+            return _is_mesh_only(self.entries_before) != _is_mesh_only(self.entries_after)
         if kind != "service-defaults":
             return kind in EGRESS_KINDS
         return any(
@@ -56,7 +61,11 @@ class Proposal:
             prediction = Prediction(*self.rules(self.services, default_allow, default_allow), Evidence())
             if any(prediction.narrows(Gap(name, "")) for name in services):
                 return True
-        return self.changes_egress
+        return self.narrows_egress
+
+
+def _is_mesh_only(entries: Entries) -> bool:
+    return is_mesh_only(entries.get(("mesh", "mesh")))
 
 
 def _destination(row: Intention) -> str:

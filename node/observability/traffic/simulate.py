@@ -146,6 +146,8 @@ class Prediction:
 
     def affects(self, source: str, service: str) -> bool:
         """Whether the change may make a difference to a pair."""
+        if self._decisions.is_settled(source, service):
+            return False
         sides = self._between(source, service)
         return any(old.rule != new.rule for old, new in sides) or self._leaves_audit(source, service)
 

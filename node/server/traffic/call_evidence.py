@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from node.backend.protocol.call_rpcs import (
+    EGRESS,
     ENVOY_CALLER,
     CallEvidence,
     GetCallEvidence,
@@ -39,6 +40,8 @@ def evidence_of(store: Store, request: GetCallEvidence, parts: Sequence[Reported
     gateways = _terminating_gateways(store)
     # The intentions of other clusters apply to the calls to their services.
     called = {name for _, name in pairs if name in endpoints or not split_qualified_name(name)[1]}
+    egress = {name for _, name in pairs if name.startswith(EGRESS)}
+    called -= egress
     if request.as_owner:  # other spellings may have other owners
         called &= set(request.services or ())
     coverage = merged_coverage(part.coverage for part in parts)
@@ -58,6 +61,8 @@ def evidence_of(store: Store, request: GetCallEvidence, parts: Sequence[Reported
             is_silent=bool(hosts) and hosts.isdisjoint(reporting),
             known_since=known_since(coverage, hosts, created_at),
         )
+    if request.services == (EGRESS,):
+        called = egress
     return CallEvidence(
         [pair for (source, name), pair in sorted(pairs.items()) if name in called and source != ENVOY_CALLER],
         [pair for part in parts for pair in part.open],

@@ -22,6 +22,7 @@ from node.backend.protocol.call_rpcs import (
     RememberCalls,
     RememberedCalls,
     ReportedCalls,
+    group_of,
 )
 from node.backend.protocol.declarations import OperatorRpc, encode_rpc
 from node.backend.protocol.reports import (
@@ -70,7 +71,6 @@ from node.server.traffic.watched_services import WatchedServices
 from node.tasks import Tasks
 from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.values.latency import NO_LATENCY
-from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import to_msgpack
 from raftstate.state.machine import StateMachine
 from raftstate.state.store import Store
@@ -286,7 +286,7 @@ class MeshTraffic:
                 if node not in current and node in self._gathered:
                     current[node] = report
                     self.calls.on_report(node, report)
-        destinations = None if rpc.services is None else frozenset(map(name_key, rpc.services))
+        destinations = None if rpc.services is None else frozenset(map(group_of, rpc.services))
         own = self.calls.part(current.items(), destinations, rpc.after if rpc.own else None, with_paths=rpc.paths)
         return own if rpc.own else evidence_of(self._store(), rpc, [own, *filter(None, parts)])
 

@@ -16,7 +16,7 @@ from raftstate.model.proxy.path_patterns import ANY
 SINGLE_USES_MIN = 6
 """A position is variable if this many of its values, and a third of all, were each used only once."""
 SINGLE_USES_AT_ROOT_MIN = 16
-"""The first segment is rarely an ID, and folding it allows the most."""
+"""For the first segment, unless the rest of the path is fixed. Folding it allows the most."""
 SCATTERED_USES_MIN = 24
 """The single uses that are needed if they are spread over the values of another position, such as a few tenants."""
 NAME_USES_MIN = 4
@@ -128,7 +128,13 @@ class _Search(NamedTuple):
         columns = enumerate(map(Counter, zip(*rows, strict=True)))
         varying = {position: counts for position, counts in columns if len(counts) > 1}
         singles = {position: self._singles(rows, position, counts) for position, counts in varying.items()}
-        named = [position for position in varying if not self._is_variable(position, singles, varying)]
+        has_fixed_rest = len(varying) == 1 and len(rows[0]) > 2
+        root_min = self.uses_min if has_fixed_rest else self.root_uses_min
+        named = [
+            position
+            for position, counts in varying.items()
+            if singles[position] < max(root_min if position == 1 else self.uses_min, len(counts) / 3)
+        ]
         if named:
             position = min(named, key=lambda item: len(varying[item]))
             groups = _divided(rows, position, varying[position].keys())
@@ -146,12 +152,10 @@ class _Search(NamedTuple):
         for group in groups:
             yield from self.folds(group)
 
-    def _singles(self, rows: Sequence[Parts], position: int, counts: Counter[str]) -> int:
-        return sum(counts[parts[position]] == 1 and parts[1 : position + 1] not in self.names for parts in rows)
-
-    def _is_variable(self, position: int, singles: Mapping[int, int], varying: Mapping[int, Counter[str]]) -> bool:
-        needed = self.root_uses_min if position == 1 else self.uses_min
-        return singles[position] >= max(needed, len(varying[position]) / 3)
+    def _singles(self, rows: Sequence[Parts], position: int, counts: Counter[str]) -> float:
+        """Count the values that only one row has. Those that recur in other operations count half."""
+        singles = [parts[1 : position + 1] for parts in rows if counts[parts[position]] == 1]
+        return len(singles) - sum(prefix in self.names for prefix in singles) / 2
 
 
 def _divided(rows: Iterable[Parts], position: int, values: Set[str]) -> list[list[Parts]]:

@@ -18,7 +18,7 @@ from raftstate.model.proxy.path_folding import (
 from raftstate.model.proxy.path_patterns import ANY, folded_by_shape, is_pattern, may_fold
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
 
-ROWS_MAX = 512
+ROWS_MAX = 1024
 """Folding cannot be undone, so the table has room for several calls of each operation."""
 ROWS_AFTER_FOLDING = ROWS_MAX * 3 // 4
 ROOM_MIN = ROWS_MAX // 16
@@ -68,7 +68,7 @@ class RequestTable:
                 if len(self._rows) == before:
                     break
         if len(self._rows) > SUMMARY_ROWS:
-            self._fold_down(folds_by_width(self._foldable(), WIDE_VALUES_MIN), SUMMARY_ROWS)
+            self._fold_down(self._wide_positions(), SUMMARY_ROWS)
 
     def requests(self) -> tuple[ObservedRequest, ...]:
         """Return the rows."""
@@ -112,6 +112,11 @@ class RequestTable:
     def _foldable(self) -> dict[Parts, bool]:
         return {parts_of(*key): once for key, (_, once) in self._rows.items() if may_fold(*key)}
 
+    def _wide_positions(self) -> list[Fold]:
+        """Names that vary together, as in ``/api/users/list``, are not evidence for either position."""
+        folds = folds_by_width(self._foldable(), WIDE_VALUES_MIN)
+        return [fold for fold in folds if len(folded_positions(fold.pattern)) == 1 and fold.rows >= WIDE_VALUES_MIN]
+
     def _make_room(self) -> None:
         for folds in self._folds_by_evidence():
             self._fold_down(folds, ROWS_AFTER_FOLDING)
@@ -121,7 +126,7 @@ class RequestTable:
 
     def _folds_by_evidence(self) -> Iterator[list[Fold]]:
         yield folds_by_single_uses(self._foldable())
-        yield folds_by_width(self._foldable(), WIDE_VALUES_MIN)
+        yield self._wide_positions()
         yield folds_by_siblings(self._foldable())
         yield folds_by_single_uses(self._foldable(), VALUES_MIN)
         yield folds_by_width(self._foldable(), VALUES_MIN)

@@ -10,12 +10,16 @@ from typing import Any
 
 import pytest
 
+from cli.commands.intentions import prediction
 from node.server.traffic import call_record
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
+from raftstate.model.proxy.transparent import EgressCounts
+from tests.support.datacenters.status import lictor
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.promises import PATIENCE_S
 
 SIX_DAYS_S = 6 * 86400
+MESH_ONLY = {"Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}}
 TEAM = """
 service "api" { policy = "read" intentions = "write" }
 service "web" { policy = "read" }
@@ -48,18 +52,24 @@ async def until_cut(dc: Datacenter, source: str) -> None:
             await asyncio.sleep(0.05)
 
 
-@pytest.fixture
-async def dc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Datacenter]:
+@pytest.fixture(params=[1])
+async def dc(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Datacenter]:
     monkeypatch.setattr(call_record, "EXCHANGE_INTERVAL_S", 0.1)
-    async with federation(tmp_path, datacenters=1, servers=3, clients=1, acl=True) as fed:
+    async with federation(tmp_path, datacenters=1, servers=request.param, clients=1, acl=True) as fed:
         await fed["dc1"].put("/v1/batch", [{"Intention": rule("*")}])
         yield fed["dc1"]
 
 
+@pytest.mark.parametrize("dc", [3], indirect=True)
 async def test_calls_outlast_their_host_and_the_servers_until_every_file_is_lost(dc: Datacenter) -> None:
     started = time.time()
     assert await predict(dc, rule("web", action="deny")) == [], "a new cluster has lost nothing"
     count(dc, "client-1", "web", "/a", "/b", age_s=SIX_DAYS_S)
+    services: Any = dc.nodes["client-1"]._services
+    outbound = EgressCounts("example.com", 443, connections=1, last_connection=started - SIX_DAYS_S)
+    services.agent.streams.traffic._egress.record("job-1", "job", 1.0, [outbound])
     await dc.stop("client-1")  # before its next report
     cut = [("cut", "web", "/b")]
     for name in dc.servers:
@@ -77,7 +87,10 @@ async def test_calls_outlast_their_host_and_the_servers_until_every_file_is_lost
     await dc.start()
     assert await predict(dc, rule("web", "/a")) == cut
     assert await predict(dc, rule("cart", action="deny")) == []
-    assert [pair["Source"] for pair in (await dc.get("/v1/mesh/seen"))["Pairs"]] == ["web"]
+    seen = await dc.get("/v1/mesh/seen")
+    assert [row["Source"] for row in (*seen["Pairs"], *seen["Egress"])] == ["web", "job"]
+    assert [row[:2] for row in await predict(dc, ConfigEntries=[MESH_ONLY])] == [("cut", "job")]
+    assert await predict(dc, ConfigEntries=[MESH_ONLY], SinceSeconds=60) == []
 
     await dc.stop()
     assert time.time() > started + 1, "the cluster's age is known to a second"
@@ -86,6 +99,7 @@ async def test_calls_outlast_their_host_and_the_servers_until_every_file_is_lost
     await dc.start()
     ((effect, source, reason),) = await predict(dc, rule("web", "/a"))
     assert (effect, source, "are lost" in reason) == ("depends", "*", True)
+    assert [row[0] for row in await predict(dc, ConfigEntries=[MESH_ONLY])] == ["depends"]
     assert await predict(dc, rule("web")) == [], "widening needs no evidence"
     assert await predict(dc, rule("web", "/a"), SinceSeconds=0.001) == []
 
@@ -140,3 +154,29 @@ async def test_the_preview_inherits_the_jwt_of_the_entry(dc: Datacenter) -> None
     await until_cut(dc, "web")
     ((effect, _, _),) = await predict(dc, rule("web"), Resolve=True)
     assert effect == "depends"
+
+
+async def test_the_commands_report_what_they_cannot_judge(
+    dc: Datacenter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prediction, "REPORTS_S", 0.0)
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", dc.token)
+    await dc.put("/v1/agent/service/register", {"Name": "db", "Port": 1, "Connect": {"Native": True}})
+    two = rule("web", "/a")
+    two["Permissions"] += rule("web", "/unused")["Permissions"]
+    rows = [two, rule("old"), rule("old", destination="db")]
+    await dc.put("/v1/batch", [{"Intention": row} for row in rows])
+    count(dc, "server-1", "web", "/a")
+    await until_cut(dc, "web")
+    file = tmp_path / "db.hcl"
+    file.write_text('Intentions { Source = "old" Destination = "db" Action = "deny" }')
+    assert "depends" in await lictor(dc, "intentions", "simulate", "-detailed-exitcode", str(file), code=2)
+    file.write_text("Intentions {")
+    await lictor(dc, "intentions", "simulate", "-detailed-exitcode", str(file), code=1)
+
+    output = await lictor(dc, "intentions", "learn", "-apply", "-prune")
+    assert "the intentions for db are kept" in output
+    assert "no call has used these permissions of web => api: /unused." in output
+    assert "To undo it: lictor undo" in output
+    left = {(row["SourceName"], row["DestinationName"]) for row in await dc.get("/v1/connect/intentions")}
+    assert left == {("web", "api"), ("old", "db")}

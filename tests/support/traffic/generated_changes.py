@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence, Set
 from random import Random
 from typing import Any, NamedTuple
@@ -76,7 +77,7 @@ def random_calls(rng: Random, endpoints: Iterable[tuple[str, str, str]], tcp: Se
 
 def random_intention(rng: Random, destinations: Sequence[str], pair: tuple[str, str] | None = None) -> Row:
     """Return an intention. Only ``api`` has named ports, and ``db`` takes no HTTP."""
-    sources = ["web", "web", "cart", "*", "web:web-1", "cart:cart-1", "web-1"]
+    sources = ["web", "web", "cart", "*", "web:web-1", "cart:cart-1", "web-1", "cart-1"]
     source, destination = pair or (rng.choice(sources), rng.choice(destinations))
     row: Row = {"SourceName": source, "DestinationName": destination}
     kind = rng.random()
@@ -118,12 +119,17 @@ def random_change(rng: Random, rules: Rows, destinations: Sequence[str]) -> Rows
 
 def mistake(effects: Sequence[Mapping[str, Any]], cut: Iterable[Call], cut_if_enforced: Iterable[Call]) -> str:
     """Return how a prediction is wrong about the calls that passed before a change and fail after it, if it is."""
-    doubted = {(row["Source"], row["Destination"]) for row in effects if row["Effect"] != "allowed"}
     for call in cut:
-        if doubted.isdisjoint({call.pair, ("*", call.service)}):
+        if not any(row["Effect"] != "allowed" and _includes(row, call) for row in effects):
             return f"false all-clear for {call}"
-    failing = {(*call.pair, method) for call in cut_if_enforced for method in ("", call.method)}
+    failing = list(cut_if_enforced)
     for row in effects:
-        if row["Effect"] == "cut" and (row["Source"], row["Destination"], row["Method"]) not in failing:
+        if row["Effect"] == "cut" and not any(_includes(row, call) for call in failing):
             return f"false cut: {row}"
     return ""
+
+
+def _includes(row: Mapping[str, Any], call: Call) -> bool:
+    if (row["Source"], row["Destination"]) not in (call.pair, ("*", call.service)):
+        return False
+    return (row["Method"], row["Path"]) in (("", ""), (call.method, re.sub("/[0-9]+$", "/{n}", call.path)))

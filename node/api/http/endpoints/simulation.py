@@ -3,41 +3,44 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from aiohttp import web
 
+from node.api.http.endpoints.intention_drafts import drafts_of, single_drafts_of
 from node.api.http.endpoints.intentions import IntentionBody
-from node.api.http.reads.call_evidence import call_evidence, calls_with_paths, evidence_of_older_servers, gaps_of
+from node.api.http.reads.call_evidence import (
+    OF_OLDER_SERVERS,
+    call_evidence,
+    calls_with_paths,
+    evidence_of_older_servers,
+    gaps_of,
+)
+from node.api.http.reads.call_viewer import HIDDEN, Viewer
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls, json_response
-from node.api.http.writes.intention_drafts import drafts_of, single_drafts_of
 from node.api.http.writes.writing import body_as
 from node.backend.fairness.scheduler import batches
 from node.backend.new_defaults import as_looked_up
-from node.backend.protocol.call_rpcs import CallEvidence, RememberedPair
+from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvidence
 from node.backend.selection.gateways import entries_of
 from node.config.input.config_entries import stored_entry
-from node.observability.traffic.decisions import OTHER_SERVICE
 from node.observability.traffic.egress import egress_effects, narrow_callers
 from node.observability.traffic.ledger import KEEP_S
-from node.observability.traffic.merge import seen_pair, time_text
+from node.observability.traffic.merge import seen_pair, time_text, with_remembered_egress
 from node.observability.traffic.proposal import Proposal
-from node.observability.traffic.simulate import Effect, Evidence, Gap, Prediction, changed, unchecked_effect
+from node.observability.traffic.simulate import DEPENDS, Effect, Evidence, Prediction, changed, unchecked_effect
 from proxy.authz import compile_policy
-from raftstate.acl.rules import INTENTION
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import ALLOW, DENY, WILDCARD, Intention
-from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
 from raftstate.model.wire import Wire
 
-HIDDEN = "the token cannot read all callers or intentions: use one that can read all services and their intentions"
+OUTSIDE = "(outside the mesh)"
 
 routes = Routes("mesh", read=FILTER, write=FILTER)
 
@@ -130,16 +133,16 @@ async def _predict(
 
     ``origin``: the request's own context, whose permissions also apply.
     """
-    effects = await _egress_effects(ctx, origin, proposal, default_allow)
+    now = time.time()
+    since = now - min(body.since_seconds or KEEP_S, KEEP_S)
+    viewer = Viewer(ctx, origin)
+    effects = await _egress_effects(ctx, viewer, proposal, default_allow, since) if proposal.changes_egress else []
     services = proposal.services if default_allow == ctx.default_allow else None
     if services is not None and not services:
         return _Result(effects, 0.0)
     before, after = proposal.rules(services, ctx.default_allow, default_allow)
     callers = {row.source_service for row in (*before.intentions, *after.intentions)} - {""}
     known = await call_evidence(ctx, services, callers) or await evidence_of_older_servers(ctx, services or ())
-    now = time.time()
-    since = now - min(body.since_seconds or KEEP_S, KEEP_S)
-    viewer = _Viewer(ctx, origin)
     hidden_paths: set[str] = set()
     evidence = Evidence(
         known.callers | {name: service.instances for name, service in known.services.items()},
@@ -175,54 +178,6 @@ async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list
     return affected
 
 
-class _Viewer(NamedTuple):
-    """What a token may learn. Of what it cannot read, that is only whether a change might block some call."""
-
-    ctx: Context
-    origin: Context
-
-    def _may_read(self, resource: str, name: str) -> bool:
-        return self.ctx.may_read(resource, name) and self.origin.may_read(resource, name)
-
-    def sees_caller(self, name: str) -> bool:
-        return self._may_read("service", name) and self._may_read("service", split_qualified_name(name)[0])
-
-    def sees_service(self, name: str) -> bool:
-        return self._may_read("service", name) and self._may_read(INTENTION, name)
-
-    def sees(self, pair: RememberedPair) -> bool:
-        if self.ctx.reader is None and self.origin.reader is None:
-            return True
-        return self.sees_caller(pair.source) and self.sees_service(pair.destination)
-
-    def gaps(self, known: CallEvidence, since: float, now: float) -> Iterable[Gap]:
-        hidden: dict[str, list[str]] = {}
-        for pair in known.pairs:
-            if pair.calls and pair.last_call >= since and not self.sees(pair):
-                hidden.setdefault(pair.destination, []).append(pair.source)
-        for name, service in sorted(known.services.items()):
-            gaps = list(gaps_of(name, service, since, now))
-            if not self.sees_service(name):
-                yield from [Gap(name, HIDDEN, hides_rules=True)] if gaps or name in hidden else ()
-                continue
-            if name in hidden:
-                # Which of them a change affects would tell their names. A caller in another datacenter may be hidden
-                # although the service of that name is not.
-                services = {split_qualified_name(source)[0] for source in hidden[name]}
-                yield Gap(name, HIDDEN, hides=partial(self._may_be_hidden, services))
-            yield from gaps
-
-    def _may_be_hidden(self, hidden_services: set[str], source: str) -> bool:
-        is_unnamed = source.startswith(OTHER_SERVICE)
-        return is_unnamed or source in hidden_services or not self.sees_caller(source)
-
-    def anonymized(self, doubts: Sequence[Effect]) -> list[Effect]:
-        """Replace the rows for hidden services with a single one."""
-        visible = [effect for effect in doubts if self.sees_service(effect.destination)]
-        hidden = [effect for effect in doubts if not self.sees_service(effect.destination)]
-        return [*visible, *(msgspec.structs.replace(effect, destination=WILDCARD) for effect in hidden[:1])]
-
-
 def _combined(by_datacenter: Mapping[str, _Result], unchecked: Mapping[str, str]) -> _Result:
     """Label each effect with its datacenter, and add one for each datacenter that could not be read."""
     effects: list[Effect] = []
@@ -232,13 +187,24 @@ def _combined(by_datacenter: Mapping[str, _Result], unchecked: Mapping[str, str]
     return _Result(effects, max(result.known_since for result in by_datacenter.values()))
 
 
-async def _egress_effects(ctx: Context, origin: Context, proposal: Proposal, default_allow: bool) -> list[Effect]:
+async def _egress_effects(
+    ctx: Context, viewer: Viewer, proposal: Proposal, default_allow: bool, since: float
+) -> list[Effect]:
     """Return the effects of new entries on the connections that leave the mesh."""
-    if not proposal.changes_egress:
-        return []
     traffic = (await ctx.mesh.read())[1]
-    rows = [row for row in traffic.get("Egress", ()) if origin.may_read("service", row["Source"])]
+    known = await call_evidence(ctx, [EGRESS], ())
+    rows = with_remembered_egress(traffic.get("Egress", ()), known.pairs if known else ())
+    recent = [
+        row for row in rows if row["Active"] or max(row["LastConnection"], row["LastBlocked"]) >= time_text(since)
+    ]
+    visible = [row for row in recent if viewer.sees_caller(row["Source"])]
     running = {row["Service"] for row in traffic["Sidecars"] if row["Ready"]}
     narrow = narrow_callers(traffic["Sidecars"])
     policy = compile_policy(proposal.after, default_allow)
-    return list(egress_effects(rows, proposal.entries_before, proposal.entries_after, policy, running, narrow))
+    effects = list(egress_effects(visible, proposal.entries_before, proposal.entries_after, policy, running, narrow))
+    if proposal.narrows_egress:
+        outside = known.services.get(EGRESS, ServiceEvidence()) if known else OF_OLDER_SERVERS
+        reasons = [gap.reason for gap in gaps_of(EGRESS, outside, since, time.time())]
+        reasons += [HIDDEN] if len(visible) < len(recent) else []
+        effects += (Effect(WILDCARD, OUTSIDE, DEPENDS, "", "", 0, "", reason) for reason in reasons)
+    return effects

@@ -7,11 +7,11 @@ from typing import TypedDict
 
 from aiohttp import web
 
+from node.api.http.endpoints.intention_drafts import drafts_of
 from node.api.http.endpoints.intentions import IntentionBody, peer_intentions
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls, json_response
-from node.api.http.writes.intention_drafts import drafts_of
 from node.api.http.writes.writing import body_as
 from node.backend.fairness.scheduler import pause
 from node.observability.traffic.simulate import changed

@@ -20,6 +20,7 @@ from raftstate.acl.rules import INTENTION
 
 LOST_CALLS_S = 3600.0
 """For how long a prediction is in doubt after calls were lost."""
+OF_OLDER_SERVERS = ServiceEvidence(known_since=float("inf"))
 
 
 async def call_evidence(
@@ -40,11 +41,10 @@ async def evidence_of_older_servers(ctx: Context, services: Collection[str]) -> 
     """Return the calls that the agents of release 0.13.0 remember. Earlier ones may be lost. Raises NodeError."""
     rows = (await ctx.mesh.read())[1]["Pairs"]
     pairs = [_remembered(row) for row in rows]
-    lost = ServiceEvidence(known_since=float("inf"))
     return CallEvidence(
         pairs,
         [(row["Source"], row["Destination"]) for row in rows if row["Active"]],
-        dict.fromkeys((*services, *(pair.destination for pair in pairs)), lost),
+        dict.fromkeys((*services, *(pair.destination for pair in pairs)), OF_OLDER_SERVERS),
         {},
     )
 
@@ -107,7 +107,7 @@ def gaps_of(name: str, service: ServiceEvidence, since: float, now: float) -> It
     if service.is_silent:
         reason = "none of its hosts has reported recently: start their agents, or remove them with lictor force-leave"
         yield Gap(name, reason)
-    if service.known_since == float("inf"):
+    if service == OF_OLDER_SERVERS:
         yield Gap(name, "the servers run an older release, and do not remember calls: finish the upgrade")
     elif service.known_since > max(since, now - LOST_CALLS_S):
         reason = (

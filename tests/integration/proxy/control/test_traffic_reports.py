@@ -20,7 +20,15 @@ from raftstate.model.proxy.external import STATES_MAX, ExternalState
 from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
 from raftstate.model.proxy.route_traffic import RouteCounts
 from raftstate.model.proxy.sidecar import ProbeReport, ProbeResult, SidecarAck, Watch
-from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, RefusalCause, SidecarTraffic, Tap, TappedCall
+from raftstate.model.proxy.traffic import (
+    CallerCounts,
+    EjectedInstance,
+    ObservedRequest,
+    RefusalCause,
+    SidecarTraffic,
+    Tap,
+    TappedCall,
+)
 from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
@@ -337,3 +345,31 @@ def test_fine_latencies_and_breakdowns_go_only_to_an_agent_that_asks_for_them() 
     assert to_json(report(figures=True)).count(b"FineLatency") == 2
     assert report(figures=True).breakdown == rows[:1]
     assert report(figures=True, breakdowns=("api",)).breakdown == rows
+
+
+def test_release_0_13_gets_no_patterns() -> None:
+    requests = (ObservedRequest("GET", "/a", 1.0, once=True), ObservedRequest("GET", "", 2.0, "/b/{n}"))
+    counts = CallerCounts("web", requests=requests)
+    assert compatible_counts(counts, Watch(1.0, path_patterns=True)).requests == requests
+    older_requests = compatible_counts(counts, Watch(1.0)).requests
+    assert to_json(older_requests) == b'[{"Method":"GET","Path":"/a","Last":1.0},{"Last":2.0}]'
+
+
+class WithManyPaths(Counted):
+    def traffic(self) -> list[CallerCounts]:
+        requests = tuple(ObservedRequest("GET", f"/{number:0400}", 1.0) for number in range(400))
+        return [CallerCounts(name, calls=n, last_call=n, requests=requests) for name, n in self.calls.items()]
+
+
+def test_paths_that_do_not_fit_into_a_report_follow_in_the_next() -> None:
+    sidecar = WithManyPaths(a=1, b=1, c=1, d=1)
+    reports = TrafficReports(sidecar, 5.0)
+    reports.watch(Watch(1.0))
+    sources = []
+    for now in (0.0, 10.0):
+        report = reports.report_if_due(now)
+        assert report is not None
+        reports.mark_reported(report, now)
+        sources.append([counts.source for counts in report.callers])
+        sidecar.calls = dict.fromkeys(sidecar.calls, 2)
+    assert sources == [["a", "b"], ["c", "d"]]

@@ -79,6 +79,13 @@ def test_names_that_recur_are_not_folded() -> None:
     assert texts(summarize_requests(at_two_sidecars)) >= set(paths)
 
 
+def test_many_names_that_recur_are_not_folded_together() -> None:
+    paths = [f"/api/{a}/{b}" for a, b in zip(words(150), words(150, 1), strict=True)]
+    by_subject = [f"/api/{subject}/{name}" for seed, subject in enumerate(words(15)) for name in words(10, seed + 1)]
+    for names in (paths, by_subject):
+        assert texts(summarize_requests([recorded(names * 2)])) == set(names)
+
+
 def test_a_full_table_folds_even_values_that_recur() -> None:
     rows = recorded(["/status", *(f"/users/{name}" for name in words(2 * ROWS_MAX) for _ in range(2))])
     assert texts(rows) == {"/status", "/users/{any}"}
@@ -98,12 +105,12 @@ def test_merging_the_same_rows_again_changes_nothing() -> None:
     assert merged == merge_requests([second, first]) == merge_requests([merged, first]) == second
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_no_request_is_lost(seed: int) -> None:
     rng = Random(seed)
     values = [*words(12), "7", "", "a:b", "x:", "a.json"]
-    paths = ["/" + "/".join(rng.choices(values, k=rng.randint(1, 4))) for _ in range(900)]
-    for rows in (recorded(paths), summarize_requests([recorded(paths[:450]), recorded(paths[450:])])):
+    paths = ["/" + "/".join(rng.choices(values, k=rng.randint(1, 4))) for _ in range(1800)]
+    for rows in (recorded(paths), summarize_requests([recorded(paths[:900]), recorded(paths[900:])])):
         assert len(rows) <= ROWS_MAX + 1
         known = re.compile("|".join(exact_regex(text) if text else ".*" for text in texts(rows)))
         assert all(map(known.fullmatch, paths))

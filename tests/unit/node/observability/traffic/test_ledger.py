@@ -7,7 +7,7 @@ import pytest
 from node.backend.protocol.reports import PAIRS_MAX, AgentTraffic, PairTraffic
 from node.observability.traffic.ledger import KEEP_S, Ledger
 from node.observability.traffic.merge import traffic_of
-from raftstate.model.proxy.traffic import CallerCounts, Refusal, SidecarTraffic
+from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, Refusal, SidecarTraffic
 
 AT = 1_800_000_000.0
 
@@ -133,3 +133,17 @@ def test_late_failures_do_not_exceed_the_calls_of_the_window() -> None:
         ledger.record("api-1", "api", SidecarTraffic(since=1.0, callers=(counts,)), now)
     (row,) = ledger.rows(10.0)
     assert (row.calls_per_s, row.errors_per_s, row.errors) == (1.0, 1.0, 60)
+
+
+def test_a_connection_that_has_been_open_for_a_week_is_kept() -> None:
+    ledger = Ledger()
+    ledger.record("db-1", "db", report(CallerCounts("web", calls=1, active=1, last_call=AT)), 0.0)
+    assert only(ledger, AT + KEEP_S + 1).active == 1
+
+
+def test_paths_are_folded_before_a_report_drops_them() -> None:
+    requests = tuple(ObservedRequest("GET", f"/users/u{number}", AT, once=True) for number in range(500))
+    callers = [CallerCounts(f"web-{n}", "http", calls=500, last_call=AT, requests=requests) for n in range(12)]
+    ledger = Ledger()
+    ledger.record("api-1", "api", report(*callers), 0.0)
+    assert all(item.method for row in ledger.rows(AT) for item in row.requests)

@@ -10,13 +10,15 @@ import msgspec
 import pytest
 
 from node.backend.protocol.call_rpcs import CallEvidence, GetCallEvidence, GetRememberedCalls, RememberedPair
-from node.backend.protocol.declarations import RPCS, decode_rpc
+from node.backend.protocol.declarations import OPERATOR_READ, RPCS, Need, decode_rpc
 from node.backend.protocol.reports import AgentTraffic, PairTraffic
 from node.backend.protocol.wire import OperatorRequest
+from node.errors import BadRequest
 from node.observability.traffic import call_memory
 from node.observability.traffic.call_memory import CallMemory, known_since
 from node.observability.traffic.ledger import KEEP_S
 from node.server.traffic.mesh_traffic import MeshTraffic
+from raftstate.acl import WRITE
 from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.wire import to_msgpack
 
@@ -106,3 +108,14 @@ def test_an_agent_supplies_the_time_before_the_memory_began() -> None:
     memory.add_node("old", NOW + 5)
     assert known_since(memory.coverage, ["old"], created_at=1.0) == NOW - 9000
     assert known_since(memory.coverage, ["old", "restarted"], created_at=1.0) == NOW
+
+
+def test_a_server_reveals_paths_only_to_operators_and_to_the_owner_of_the_service() -> None:
+    def need(**params: Any) -> Need | None:
+        return GetCallEvidence.spec_for({"services": ["api"], **params}).permission
+
+    assert need() is None
+    assert need(paths=True) == need(paths=True, as_owner=True, own=True) == OPERATOR_READ
+    assert need(paths=True, as_owner=True) == Need("intention", WRITE, "api")
+    with pytest.raises(BadRequest):
+        need(paths=True, as_owner=True, services=["api", "db"])
