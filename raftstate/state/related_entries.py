@@ -83,6 +83,9 @@ def related(store: Store, changed: list[tuple[str, str]], services: list[str]) -
     keys = [(kind, name) for kind, name in changed]
     affected = _affected(table, keys)
     rows = {(row.kind, row.name): row for row in _related_rows(table, affected, services)}
+    for kind, name in keys:
+        if kind == REQUEST_TESTS.name:  # it may be new
+            rows |= table.by_external.get(name_key(name), {})
     entries = [{"Kind": row.kind, "Name": row.name, **table.readable(row)} for row in rows.values()]
     intentions = store.intentions.needing_http
     names = (

@@ -160,3 +160,16 @@ def test_a_change_among_many_services_has_few_related_entries() -> None:
     log.do(c.Batch(tuple(c.BatchChange(c.SetConfigEntry(*entry), None) for entry in entries)))
     related = related_entries(log.machine.store, [("service-defaults", "S7")])
     assert related.keys() == {("service-defaults", "s6"), ("service-defaults", "s7"), ("service-resolver", "s6")}
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_the_targets_of_both_versions_of_an_entry_are_related(is_batch: bool) -> None:
+    def redirect(service: str) -> Any:
+        entry = {"Redirect": {"Service": service, "ServiceSubset": "v1"}}
+        command = c.SetConfigEntry("service-resolver", "a", entry)
+        return c.Batch((c.BatchChange(command, None),)) if is_batch else command
+
+    log = Log()
+    log.do(c.SetConfigEntry("service-resolver", "b", {"Subsets": {"v1": {"Filter": "Service.Meta.v == 1"}}}))
+    log.do(redirect("b"))
+    assert "has no subset 'v1'" in log.refused(redirect("c"))[1]
