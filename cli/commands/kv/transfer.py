@@ -78,11 +78,13 @@ def import_keys(args: Args) -> None:
 
 
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    """Yield the entries of each write. A repeated key begins a new one, so that the history has both values."""
     batch: list[Entry] = []
     batch_size = 0
     for key, flags, value in entries:
         size = len(key) + len(value)
-        if batch and (len(batch) == TXN_KEYS_MAX or batch_size + size > TXN_BYTES_MAX):
+        is_full = len(batch) == TXN_KEYS_MAX or batch_size + size > TXN_BYTES_MAX
+        if batch and (is_full or any(key == other for other, _, _ in batch)):
             yield batch
             batch = []
             batch_size = 0
