@@ -19,6 +19,7 @@ from raftstate.model.rows.catalog import (
     SIDECAR_CHECK,
     STREAM_CHECK,
     TOKEN_CHECK_SUFFIX,
+    VERSION_META,
     WARNING,
     Check,
     InstanceHealth,
@@ -56,7 +57,9 @@ def eligibility(row: InstanceHealth, *, only_passing: bool = False, uses_failing
     weight = weights.warning if WARNING in of_app else weights.passing
     if row.in_maintenance() or weight <= 0:
         return Eligibility.NEVER
-    return Eligibility.LAST_RESORT if uses_failing or of_app.isdisjoint(failures) else Eligibility.NEVER
+    if uses_failing or of_app.isdisjoint(failures) or _reruns_no_checks(row):
+        return Eligibility.LAST_RESORT
+    return Eligibility.NEVER
 
 
 def most_eligible(rated: Iterable[tuple[T, Eligibility]]) -> list[T]:
@@ -64,6 +67,11 @@ def most_eligible(rated: Iterable[tuple[T, Eligibility]]) -> list[T]:
     pairs = [(item, rating) for item, rating in rated if rating is not Eligibility.NEVER]
     best = max((rating for _, rating in pairs), default=None)
     return [item for item, rating in pairs if rating is best]
+
+
+def _reruns_no_checks(row: InstanceHealth) -> bool:
+    """Whether an instance's agent runs release 0.13, at which a started app stays critical until its next check."""
+    return row.node.meta.get(VERSION_META, "").startswith("0.13.")
 
 
 def _tests_app(check: Check) -> bool:

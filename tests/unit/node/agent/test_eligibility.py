@@ -33,6 +33,7 @@ from raftstate.model.rows.catalog import (
     SERF_HEALTH,
     SIDECAR_CHECK,
     STREAM_CHECK,
+    VERSION_META,
     WARNING,
     Check,
     InstanceHealth,
@@ -97,6 +98,14 @@ def test_each_state_here_and_in_a_peer(
 ) -> None:
     for seen in (instance, exported_instance(exported_instance(instance))):
         assert (eligibility(seen), eligibility(seen, uses_failing=True)) == (usual, with_failing)
+
+
+@pytest.mark.parametrize(("version", "expected"), [("0.13.0", LAST_RESORT), ("0.14.0", NEVER), ("0.130.0", NEVER)])
+def test_a_failure_may_be_stale_at_an_agent_that_reruns_no_checks(version: str, expected: Eligibility) -> None:
+    node = Node("n", "10.0.0.1", meta={VERSION_META: version})
+    assert eligibility(exported_instance(replace(row(FAILS), node=node))) is expected
+    assert eligibility(replace(row(MAINTENANCE), node=node)) is NEVER
+    assert eligibility(replace(row(WARNS, weights=WEIGHTLESS), node=node)) is NEVER
 
 
 def test_only_passing_counts_a_warning_as_a_failure() -> None:
