@@ -16,7 +16,7 @@ from node.agent.streams.probes import PROBE_WAIT_S, SidecarProbes
 from node.backend.state_reads.live_views import View, Views
 from node.config.definitions.services_and_checks import ServiceDefinition
 from proxy.net.reachable import accepts_connections, start_polls
-from raftstate.model.rows.catalog import CRITICAL, Check, ServiceProxy
+from raftstate.model.rows.catalog import ServiceProxy
 from raftstate.model.rows.new_defaults import WAIT_FOR_APP
 from raftstate.model.values.address import LOOPBACK
 
@@ -62,9 +62,12 @@ class AppStart:
             self._views.release(defaults)
 
     async def watch(self, sidecar: ConnectedSidecar) -> None:
-        """For a sidecar that does not wait: report when its app listens, if a critical check may depend on that."""
+        """For a sidecar that does not wait: report when its app listens, if a periodic check may depend on that.
+
+        After a quick restart, that check still passes, but it may fail before the app listens.
+        """
         checks = self._local.checks_of(sidecar.instance)
-        if _ports(sidecar.feed.proxy.settings) and any(_is_failing_probe(check.row) for check in checks):
+        if _ports(sidecar.feed.proxy.settings) and any(check.row.interval for check in checks):
             await self._poll(sidecar)
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
@@ -98,10 +101,6 @@ class AppStart:
                 results = await self._probes.request(sidecar, app=True, wait_s=SIDECAR_WAIT_S)
                 return not any(result.cause for result in results)
         return False
-
-
-def _is_failing_probe(check: Check) -> bool:
-    return check.status == CRITICAL and bool(check.interval)
 
 
 def _may_apply(defaults: View) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -121,6 +120,15 @@ async def test_a_reload_and_an_agent_restart_change_nothing(
             assert waits(node), "a new process waits again"
 
 
+def replace_probe(monkeypatch: pytest.MonkeyPatch, result: Callable[[], CheckResult]) -> None:
+    """Choose the results of the check ``up``. The sidecar's own checks must not use any of them up."""
+
+    async def probe() -> CheckResult:
+        return result()
+
+    monkeypatch.setattr(manager, "probe_for", lambda check, **_: probe if check.check_id == "up" else None)
+
+
 @pytest.mark.parametrize("cluster_waits", [True, False])
 async def test_a_critical_check_runs_when_the_sidecar_connects_and_when_the_app_listens(
     tmp_path: Path, app: socket.socket, monkeypatch: pytest.MonkeyPatch, cluster_waits: bool
@@ -128,7 +136,7 @@ async def test_a_critical_check_runs_when_the_sidecar_connects_and_when_the_app_
     monkeypatch.setattr(runner, "RETRY_MIN_S", 3600.0)  # so that only these two events start a run
     port = app.getsockname()[1]
     results = iter([CheckResult("critical", "first"), CheckResult("critical", "second"), CheckResult("passing", "")])
-    monkeypatch.setattr(manager, "probe_for", lambda *_, **__: lambda: asyncio.sleep(0, next(results)))
+    replace_probe(monkeypatch, lambda: next(results))
     async with new_cluster(tmp_path) as node:
         await choose(node, waits=cluster_waits)
         check = {"CheckID": "up", "ServiceID": "api", "Name": "up", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
@@ -138,3 +146,24 @@ async def test_a_critical_check_runs_when_the_sidecar_connects_and_when_the_app_
             await eventually(lambda: node.agent.local.checks["up"].row.output, equals="second")
             app.listen()
             await eventually(lambda: is_healthy(node))
+
+
+async def test_a_check_that_fails_only_after_a_quick_restart_also_runs_when_the_app_listens(
+    tmp_path: Path, app: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    port = app.getsockname()[1]
+    result = CheckResult("passing", "old")
+    replace_probe(monkeypatch, lambda: result)
+    monkeypatch.setattr(runner, "FIRST_RUN_MAX_S", 0.0)
+    async with new_cluster(tmp_path) as node:
+        await choose(node, waits=False)
+        check = {"CheckID": "up", "ServiceID": "api", "Name": "up", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
+        await node.put("/v1/agent/check/register", check)
+        await eventually(lambda: node.agent.local.checks["up"].row.output, equals="old")
+        async with stream(node, port):
+            result = CheckResult("critical", "down")
+            await node.put("/v1/agent/check/register", check)  # in place of the end of its interval
+            await eventually(lambda: node.agent.local.checks["up"].row.output, equals="down")
+            result = CheckResult("passing", "new")
+            app.listen()
+            await eventually(lambda: node.agent.local.checks["up"].row.output, equals="new")

@@ -27,12 +27,12 @@ REFUSES = "refuses"
 class App:
     """An application in a given state, with the runner of its check."""
 
-    def __init__(self, state: str, *, retries: bool = True, **fields: Any) -> None:
+    def __init__(self, state: str, **fields: Any) -> None:
         self.state = state
         self.status = CRITICAL
         self.probed_at: list[float] = []
         definition = CheckDefinition(check_id="c", tcp="127.0.0.1:1", interval=INTERVAL_S, **fields)
-        self.runner = CheckRunner(definition, self._probe, self._report, retries=retries)
+        self.runner = CheckRunner(definition, self._probe, self._report)
 
     async def _probe(self) -> CheckResult:
         self.probed_at.append(asyncio.get_running_loop().time())
@@ -89,10 +89,10 @@ async def test_after_five_intervals_a_dead_app_is_probed_as_usual(state: str) ->
         assert await app.shortest_pause_s() >= SHORTEST_INTERVAL_S
 
 
-@pytest.mark.parametrize(("state", "retries"), [(CRITICAL, True), (PASSING, True), (REFUSES, False)])
+@pytest.mark.parametrize("state", [CRITICAL, PASSING])
 @in_virtual_time
-async def test_other_checks_keep_their_interval(state: str, retries: bool) -> None:
-    async with checked(state, retries=retries) as app:
+async def test_other_checks_keep_their_interval(state: str) -> None:
+    async with checked(state) as app:
         assert await app.shortest_pause_s() >= SHORTEST_INTERVAL_S
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -109,6 +110,16 @@ async def test_a_service_that_dies_turns_critical_and_another_agent_takes_over(s
         await eventually(lambda: server.beat() and server.external.version(other))
         assert (await server.checks())["tcp"].checked_by == other != checker
     assert "Connection refused" in (await server.until("db", "tcp", CRITICAL)).output
+
+
+async def test_a_service_that_returns_does_not_wait_for_its_next_check(server: Server) -> None:
+    await server.join("one")
+    with socket.socket() as service:
+        service.bind(("127.0.0.1", 0))
+        await server.register("db", tcp(service.getsockname()[1], Interval="1h"))
+        await eventually(lambda: server.beat() and "Connection refused" in server.check("db", "tcp").output)
+        service.listen()
+        await server.until("db", "tcp", PASSING)
 
 
 @pytest.mark.slow
