@@ -67,3 +67,35 @@ async def test_a_sidecar_keeps_tags_of_its_own(tmp_path: Path) -> None:
         await register(node, Connect={"SidecarService": {"Port": 20000, "Tags": ["proxy"]}})
         await override(node, "standby")
         assert node.agent.local.services[SIDECAR_ID].row.tags == ("proxy",)
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+async def test_a_restart_never_publishes_the_former_tags(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_declared: bool
+) -> None:
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    declared = {"Connect": {"SidecarService": {"Port": 20000}}} if is_declared else {}
+    definition = SIDECAR | {"Tags": ["primary"]}
+    async with serving(tmp_path, backend=backend) as node:
+        await register(node, **declared)
+        stream = await open_stream(node, SIDECAR_ID, definition)
+        await override(node, "standby")
+        await expect_sidecar_tag(node, "standby")
+        stream.response.close()
+    published: list[str] = []
+    apply = backend.apply
+
+    async def recording(command: Any, **options: Any) -> Any:
+        if (service := getattr(command, "service", None)) is not None:
+            published.extend(service.tags)
+        return await apply(command, **options)
+
+    monkeypatch.setattr(backend, "apply", recording)
+    async with serving(tmp_path, backend=backend) as node:
+        stream = await open_stream(node, SIDECAR_ID, definition)
+        await stream.until(lambda known: known.get("Leaf"))
+        await eventually(lambda: published and not node.agent.sync.pending)
+        assert set(published) == {"standby"}
+        stream.response.close()
+    await backend.close()
