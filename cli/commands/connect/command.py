@@ -20,6 +20,7 @@ from cli.commands.connect import redirect as redirect_command
 from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.namespace import FLAGS as NAMESPACE_FLAGS
 from cli.commands.connect.namespace import namespace_settings
+from cli.commands.connect.other_nodes import with_ports_of_other_nodes
 from cli.commands.connect.proxyfile import MAX_WORKERS, read_proxy_file, select_service
 from cli.commands.connect.serving import SERVING_FLAGS, apply_log_format, serving_options
 from cli.commands.connect.startup import retrying_api
@@ -350,6 +351,7 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
 
     from node.processes.sidecar.plan import SidecarPlan
     from node.processes.sidecar.ports import (
+        registered_ports,
         require_unclaimed,
         sidecar_ports,
         standby_ports,
@@ -363,6 +365,8 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
     wraps_app = bool(args.rest)
     wanted: list[PortClaim] = []
     if namespace is None:
+        if upstreams:
+            startup = with_ports_of_other_nodes(startup, api, name, instance, registered_ports(row).values())
         wanted = [
             upstream_claim(spec.registration(spec.bind_port), instance, name, is_job=wraps_app) for spec in upstreams
         ]

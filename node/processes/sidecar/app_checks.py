@@ -14,7 +14,6 @@ import contextlib
 from typing import Any
 
 from node.api.client.client import ApiClient
-from node.api.client.errors import Rejected
 from proxy.net.jobs import rounds
 from raftstate.model.rows.catalog import CRITICAL, SIDECAR_CHECK, WARNING
 from raftstate.model.values.address import host_port
@@ -80,11 +79,10 @@ def report_failure(api: ApiClient, instance: str, failure: str) -> None:
 
 def clear_failure(api: ApiClient, instance: str) -> None:
     """Remove the check of `report_failure`, if there is one. Raises UserFacingError."""
-    try:
-        api.agent.deregister_check(_command_check_id(instance))
-    except Rejected as error:
-        if error.status != 404:
-            raise
+    check_id = _command_check_id(instance)
+    failures = api.agent.checks({"filter": f'Name == "{COMMAND_CHECK}"'}).fetch()
+    if check_id in failures:  # the agent would log a warning about an unknown one
+        api.agent.deregister_check(check_id)
 
 
 def _command_check_id(instance: str) -> str:

@@ -320,7 +320,7 @@ class Runner:
                 return 0  # drained through the admin endpoint
             if stopped.done() and not ready.done():
                 return None
-            if not (self.plan.app_port or self.plan.shared or self.plan.gateway or self.replaces):
+            if not (self.plan.shared or self.plan.gateway or self.replaces):
                 await self._update_command_check(clear_failure)
             if run_app is None:
                 await asyncio.wait({running, stopped}, return_when=asyncio.FIRST_COMPLETED)

@@ -582,3 +582,30 @@ def test_a_broken_edit_never_replaces_the_last_good_replica(project):
     edit(file, '"false"\nready_timeout = "5s"', '"echo"\nready_timeout = "60s"')
     project.run(UP)
     assert pids(project)["api-2"] not in (0, before["api-2"])
+
+
+def test_a_stopped_sidecars_port_is_held_at_the_other_nodes_too(project):
+    write(project, '[services.web]\nupstreams = ["api"]\nnode = "client-1"\n', clients=1)
+    project.run(UP)
+    held = project.status()["web-1"]["upstreams"]["api"]
+    project.run("cluster stop web")
+    project.run("services register -http-addr server-1 -name job")
+    job = project.run("connect -http-addr server-1 -service-id job -upstreams db -- printenv DB_ADDR")
+    assert "127.0.0.1:" in job.stdout
+    assert held not in job.stdout
+    project.run("cluster start web")
+    assert project.status()["web-1"]["upstreams"]["api"] == held
+
+
+def test_a_failed_command_is_forgotten_also_if_its_instance_has_a_port_by_then(project):
+    write(project)
+    project.run(UP)
+    register = "services register -http-addr server-1 -name job"
+    connect = "connect -http-addr server-1 -service-id job --"
+    project.run(register)
+    project.run(f"{connect} false", code=1)
+    assert "exited with status 1" in project.run("health -http-addr server-1 job", code=None).stdout
+    project.run(f"{register} -port 1")
+    project.run(f"{connect} true")
+    assert "exited with status 1" not in project.run("health -http-addr server-1 job", code=None).stdout
+    assert "Unknown check ID" not in (project.directory / "lictor-data/logs/server-1.log").read_text()
