@@ -21,7 +21,7 @@ _REFUSED_KEYS = (
 )
 _ENFORCED_SETTINGS = (
     ("https_tls_min_version", "https_port", "HTTPS rejects TLS 1.2"),
-    ("grpc_tls_min_version", "grpc_tls_port", "xDS rejects TLS 1.2"),
+    ("grpc_tls_min_version", "grpc_tls_port", "xDS rejects TLS 1.2, so each Envoy on it needs a new bootstrap"),
     ("http_socket_mode", "http_socket", "the API's socket gets this mode"),
     ("http_socket_user", "http_socket", "the API's socket gets this owner, or the agent does not start"),
     ("http_socket_group", "http_socket", "the API's socket gets this group, or the agent does not start"),
