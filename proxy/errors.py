@@ -48,6 +48,10 @@ class ConnectFailed(ProxyError):
         return self.cause in _LOCAL_CAUSES
 
 
+class HostDenied(OSError):
+    """A caller has selected a host of an external service that intentions keep it from reaching."""
+
+
 class MuxError(ProxyError):
     """The peer violated the multiplexing protocol, which ends the session."""
 

@@ -8,7 +8,7 @@ from proxy.admission.call import Call, LiveCalls
 from proxy.admission.external_http import ExternalHttp
 from proxy.admission.service import AppService
 from proxy.authz import Decision
-from proxy.errors import ConnectFailed
+from proxy.errors import ConnectFailed, HostDenied
 from proxy.mux.core import MuxStream
 from proxy.net.channel import EarlyBuffer
 from proxy.router.external import EgressClient
@@ -49,6 +49,10 @@ class ExternalHttpCall(Call):
     async def _preconnect(self, http: ExternalHttp, early: EarlyBuffer) -> None:
         try:
             await http.cluster.preconnect(self._stream.dialed, self.identity)
+        except HostDenied as error:
+            self._preconnecting = None
+            self._deny(str(error))
+            return
         except ConnectFailed as error:
             self._preconnecting = None
             self._app_down(str(error))

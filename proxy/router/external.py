@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.external.cluster import ExternalCluster
 from proxy.clusters.h1_pool import is_retiring
-from proxy.errors import ConnectFailed
+from proxy.errors import ConnectFailed, HostDenied
 from proxy.http.client import Client
 from proxy.http.counters import HttpCounters
 from proxy.http.errors import describe_failure
@@ -24,7 +24,7 @@ from proxy.http.h2.fields import FieldList
 from proxy.http.h2.request import request_fields
 from proxy.http.manager import ConnectionManager
 from proxy.message.head import RequestView
-from proxy.message.local_reply import APP_DOWN, UPSTREAM_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
+from proxy.message.local_reply import APP_DOWN, INTENTION_DENIED, UPSTREAM_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.router.attempts import Attempts
@@ -39,8 +39,9 @@ from raftstate.model.values.identity import Identity
 class _NoHost:
     """The picker for a request that cannot go to any of the service's hosts."""
 
-    def __init__(self, reason: str) -> None:
-        self._reason = reason
+    def __init__(self, error: OSError) -> None:
+        self._reason = str(error)
+        self.denial = LocalReply(403, INTENTION_DENIED, self._reason) if isinstance(error, HostDenied) else None
 
     def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         return None
@@ -77,7 +78,7 @@ class EgressClient(Client):
         try:
             return self._cluster.picker_for(self.stream.dialed, exchange.headers, self.identity)
         except OSError as error:
-            return _NoHost(str(error))
+            return _NoHost(error)
 
     def report_bad_response(self, failure: str) -> None:
         """Report that the server sent no valid response to one of the client's requests."""
@@ -92,9 +93,13 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         self._caller = client
         self._bad_response = ""
         """How an endpoint failed to respond to the active request; empty if none did."""
+        self._denial: LocalReply | None = None
+        """The reply to the active request, if its caller may not reach its host."""
 
     def _picker_for(self, exchange: Exchange) -> InstancePicker | None:
-        return self._caller.picker_for(exchange)
+        picker = self._caller.picker_for(exchange)
+        self._denial = picker.denial if isinstance(picker, _NoHost) else None
+        return picker
 
     def _connect(self, message: Message) -> None:
         if self._server is not None and is_retiring(self._server.channel):
@@ -130,6 +135,8 @@ class EgressHttp1Connection(RoutedHttp1Connection):
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
         if reply.reason is not UPSTREAM_UNAVAILABLE:
             super()._reply(reply, close=close)
+        elif self._denial is not None:
+            super()._reply(self._denial, close=close)
         elif self._bad_response:
             self._bad_gateway(self._bad_response)
         else:
@@ -149,7 +156,7 @@ class EgressHttp1Connection(RoutedHttp1Connection):
 class EgressHttp2Connection(RoutedHttp2Connection):
     """An HTTP/2 connection from the mesh to an external service.
 
-    If an endpoint fails to respond, the reason is stored in the request's exchange.
+    If an endpoint fails to respond, the reason is stored in the request's exchange. So is the reply to a denial.
     """
 
     def __init__(self, manager: ConnectionManager, client: EgressClient, router: Router) -> None:
@@ -157,7 +164,10 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         super().__init__(manager, client, router)
 
     def _picker_for(self, exchange: StreamExchange) -> InstancePicker | None:
-        return self._caller.picker_for(exchange)
+        picker = self._caller.picker_for(exchange)
+        if isinstance(picker, _NoHost) and picker.denial is not None:
+            exchange.set_filter_state(self, picker.denial)
+        return picker
 
     def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         assert attempts.instance is not None
@@ -195,6 +205,8 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         if isinstance(failure, str) and (unavailable or reply.reason is UPSTREAM_FAILED):
             super()._reply(exchange, self._manager.bad_gateway(failure) if unavailable else reply)
             self._caller.report_bad_response(failure)
+        elif unavailable and isinstance(failure, LocalReply):
+            super()._reply(exchange, failure)
         elif unavailable:
             self._refuse(exchange)
             self.drain()  # the caller learns the reason when its next connection is refused

@@ -63,7 +63,7 @@ class ExternalCluster(Cluster):
     def picker_for(self, dialed: str, headers: Headers, caller: Identity) -> Balancer | None:
         """Return a balancer with only the host that a request is addressed to; None if any endpoint may serve it.
 
-        Raises :class:`NoSuchHost`.
+        Raises :class:`NoSuchHost` or :class:`~proxy.errors.HostDenied`.
         """
         endpoints, spec = self._connector.endpoints, self._connector.spec
         host = (headers.first(b"host") or b"").decode("latin-1") if spec.has_destination else ""
@@ -79,13 +79,13 @@ class ExternalCluster(Cluster):
     async def preconnect(self, dialed: str, caller: Identity) -> None:
         """Connect to the dialed host, or else to any endpoint, for the next request.
 
-        Raises :class:`~proxy.errors.ConnectFailed`.
+        Raises :class:`~proxy.errors.ConnectFailed` or :class:`~proxy.errors.HostDenied`.
         """
         try:
             instance = self._connector.endpoints.select(dialed)
-            self._connector.require_allowed(caller, instance)
         except NoSuchHost as error:
             raise ConnectFailed("app-down", str(error)) from None
+        self._connector.require_allowed(caller, instance)
         self._keep_spare(*await self._open(instance))
 
     async def connect(self, instance: Instance, *, http2: bool = False) -> ExternalChannel:

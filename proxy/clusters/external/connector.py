@@ -19,6 +19,7 @@ from proxy.clusters.external.probe import diagnose_responses, probe_host
 from proxy.clusters.external.resumption import TlsSessions
 from proxy.clusters.external.status import ExternalStatus
 from proxy.clusters.external.tls import explain_failure
+from proxy.errors import HostDenied
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import race
 from proxy.net.poller import Poller
@@ -90,9 +91,9 @@ class ExternalConnector:
         pending.task = self._tasks.spawn(self._connect(pending, channel))
 
     def require_allowed(self, caller: Identity | None, selected: Instance | None) -> None:
-        """Raise :class:`NoSuchHost` if a caller has selected a host that it may not reach."""
+        """Raise :class:`HostDenied` if a caller has selected a host that it may not reach."""
         if caller is not None and selected is not None and (reason := self.host_denial(caller, selected.key)):
-            raise NoSuchHost(reason)
+            raise HostDenied(reason)
 
     async def _connect(self, pending: PendingConnection, channel: AppChannel) -> None:
         dialed = channel.dialed
@@ -105,6 +106,8 @@ class ExternalConnector:
             self.require_allowed(channel.caller, selected)
             channel.selected_host = None if selected is None else selected.key
             await self._connect_to(pending, selected)
+        except HostDenied as error:
+            pending.fail(error)
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
             pending.fail(error)

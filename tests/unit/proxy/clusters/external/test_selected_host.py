@@ -14,6 +14,7 @@ import h2.events
 import pytest
 
 from proxy.clusters import session_pool
+from proxy.clusters.balancer import Balancer
 from proxy.clusters.external import addresses
 from proxy.clusters.external.endpoints import SELECTED_MAX, ExternalEndpoints, NoSuchHost
 from proxy.listeners import transparent
@@ -325,3 +326,30 @@ async def test_denying_a_host_closes_its_calls_through_a_wildcard(stage: Stage) 
     assert [call.selected_host.address for call in calls] == ["two.example"]
     for _, writer in (one, two):
         await hang_up(writer)
+
+
+@pytest.mark.parametrize("target", ["one.example", VIRTUAL])
+async def test_a_denied_host_does_not_count_against_the_gateway(
+    stage: Stage, target: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await stage.destination("*.example")
+    (api,) = stage.way.gateway.sidecar.config.external
+    await stage.way.gateway.push(external=(admin(deny("web", "admin")), api))
+    failures: list[object] = []
+    monkeypatch.setattr(Balancer, "failed", lambda _, instance, *rest, **named: failures.append(instance))
+    for _ in range(2):  # without and with a connection to another host
+        assert await stage.call(target, "one.example") == []
+        assert await stage.call("two.example") == [TWO]
+    assert failures == []
+
+
+@pytest.mark.parametrize("stage", ["http"], indirect=True)
+async def test_a_request_to_a_denied_host_gets_a_403_and_keeps_its_connection(stage: Stage) -> None:
+    await stage.destination("*.example")
+    (api,) = stage.way.gateway.sidecar.config.external
+    await stage.way.lead(api, admin(deny("web", "admin")))
+    reader, writer = await stage.way.caller.dial()
+    for host, status in (("one.example", b"403"), ("two.example", b"200"), ("one.example", b"403")):
+        writer.write(f"HEAD / HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+        assert (await reader.readuntil(b"\r\n\r\n")).split(b"HTTP/1.1 ")[1][:3] == status
+    await hang_up(writer)
