@@ -33,6 +33,7 @@ from node.server.backend.token_secrets import TokenSecrets
 from node.server.duties.external_checks import ExternalChecks
 from node.server.traffic.canary.leader import CanaryLeader
 from node.server.traffic.mesh_traffic import MeshTraffic
+from raftstate.model.levels import LEVEL
 from raftstate.model.wire import from_msgpack, to_msgpack
 from raftstate.replica import backup
 from raftstate.replica.watch import Watches
@@ -223,7 +224,9 @@ class LocalBackend:
             return acl_outcome(await self.apply(decode_batch(written), request_id=written.request_id or None))
         if (kind := RPCS.get(rpc_name)) in self._handlers:
             return from_msgpack(to_msgpack(await self._handlers[kind](decode_rpc(kind, params or {}))), object)
-        if rpc_name in (rpcs.RaiseFeatureLevel.spec.name, GetReplicationStatus.spec.name):
+        if rpc_name == rpcs.RaiseFeatureLevel.spec.name:
+            return LEVEL
+        if rpc_name == GetReplicationStatus.spec.name:
             return None
         if rpc_name == "status.peers":
             return [self._address]

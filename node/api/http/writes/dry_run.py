@@ -11,8 +11,10 @@ from node.api.http.requests.errors import BadRequest
 from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.backend.new_defaults import has_default
 from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.levels import LEVEL_REASONS, check_leader
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.backend.protocol.replication_rpcs import PRIMARY, replication_status
+from node.errors import Refused
 from node.multicluster.replication.global_writes import is_global_write
 from node.server.backend.admission import require_within_limits
 from node.server.backend.key_admission import require_loadable_cas
@@ -25,11 +27,27 @@ from raftstate.state import commands as c
 from raftstate.state import config_entries
 from raftstate.state.batch import batch
 from raftstate.state.levels import required_level
-from raftstate.state.refusal import Refused
+from raftstate.state.refusal import Refused as RefusedByState
 from raftstate.state.scratch import scratch_store
 from raftstate.state.step import Step
 
 SINGLE_READS_MAX = 16
+
+
+async def _require_level(ctx: Context, command: c.Batch) -> None:
+    if (needed := await VALIDATION.run(required_level, command)).level:
+        check_leader(needed, await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature)))
+
+
+async def reject_if_too_new(ctx: Context, command: c.Batch) -> None:
+    """Raise Refused if the feature level is too low for a batch. Anyone may see it: it names no server."""
+    try:
+        await _require_level(ctx, command)
+    except Refused as error:
+        if error.reason not in LEVEL_REASONS:
+            raise
+        text = "these changes cannot be stored until the servers' upgrade is finalized"
+        raise Refused(text, reason=error.reason, http_status=409) from None
 
 
 async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
@@ -37,8 +55,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
-    if (needed := await VALIDATION.run(required_level, command)).level:
-        await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
+    await _require_level(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
     changes = [change.command for change in command.changes]
     store = await VALIDATION.run(
@@ -58,7 +75,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
                 await require_loadable_cas(change.kind, change.name, change.entry, stored or {})
         unconditional = c.Batch(tuple(c.BatchChange(change, None) for change in changes))
         await VALIDATION.run(batch, Step(store, store.index + 1, ""), unconditional)
-    except (Refused, BadEntry) as error:
+    except (RefusedByState, BadEntry) as error:
         raise BadRequest(str(error)) from error
 
 
