@@ -403,6 +403,34 @@ WIDE_SERVICE = {
     "agent CPU ms": "CPU of the agent, ms",
     "sidecar CPU ms": "CPU of the sidecar, ms",
 }
+BULK = Table(
+    "CPU",
+    [
+        Column("Lictor usual CPU ms", "Usual site, ms"),
+        Column("Lictor large CPU ms", "Large site, ms"),
+        _ratio("Lictor large/Lictor usual", "Large site, the usual one = 1"),
+        _ratio("Lictor usual/Consul usual", "Usual site, Consul = 1"),
+        _ratio("Lictor large/Consul large", "Large site, Consul = 1"),
+    ],
+    _rows(
+        {
+            "defaults": "Write one `service-defaults`",
+            "resolver": "Write one `service-resolver`",
+            "intentions": "Write one `service-intentions`",
+            "intention": "Write one intention with permissions",
+            "apply": "`apply` of three objects",
+            "check rules": "`apply -dry-run` of all intentions and entries",
+            "check keys": "`apply -dry-run` of 500 or 5,000 keys",
+            "import": "`kv import` of as many keys",
+            "export": "`export` of everything",
+        }
+    ),
+)
+REGEXES = Table(
+    "CPU of two sidecars, without expressions = 1",
+    [_ratio("permissions/plain", "100 permissions"), _ratio("routes/plain", "512 routes")],
+    CALLS[:1],
+)
 ACTIVITIES = {
     "writes": "Writes",
     "snapshot": "Writes during a snapshot and log compaction",
@@ -443,6 +471,8 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "federation": FEDERATION,
     "scale": [SCALE],
     "wide_service": [Table("Per change", LICTOR, _rows(WIDE_SERVICE))],
+    "bulk": [BULK],
+    "regexes": [REGEXES],
     "growth": [],  # it has a chart
     "large_state": [Table("Activity", [Column("Lictor", "Longest stall, ms")], _rows(ACTIVITIES, ", ms"))],
 }

@@ -72,6 +72,7 @@ _AS_LONG = " That is {ratio} times as long."
 _SIDECAR_START = "A sidecar starts in {ours}, and the built-in proxy of {peer} in {theirs}." + _AS_LONG
 _AGENT_START = "A development agent starts in {ours}, and that of {peer} in {theirs}." + _AS_LONG
 _REGISTRATIONS = "With 64 registrations in flight, the slowest 1% take {ratio} times as long as with {peer}."
+_ENTRY_WRITE = "Writing one configuration entry takes {ratio} times as much CPU as with {peer}."
 _SEPARATE = "20 separate sidecars take {ours} of memory, and the built-in proxies of {peer} take {theirs}."
 _MEMORY = "Memory (PSS) of the sidecars, MiB"
 
@@ -128,6 +129,8 @@ SERVERS = [
                "Consul CPU ms"),
     Comparison("Latency beside clients that list 2,000 instances", "Consul", "overload", "wide",
                "Lictor p99 ms, agents", "Consul p99 ms, agents"),
+    Comparison("CPU to write one configuration entry", "Consul", "bulk", "resolver", "Lictor usual", "Consul usual",
+               CPU, sentence=_ENTRY_WRITE),
     Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
                "ms", unit="ms", sentence=_AGENT_START),
 ]
