@@ -128,6 +128,22 @@ async def test_a_user_logs_in_and_out(site: Site, tab: Page) -> None:
     await expect(tab.get_by_role("alert")).to_contain_text("already finished")
 
 
+async def test_a_login_that_ends_during_an_edit_loses_nothing(site: Site, tab: Page) -> None:
+    await tab.goto(site.callback(await site.authorize(await site.start_login(tab), "alice")))
+    await tab.get_by_role("link", name="greeting").click()
+    value = tab.get_by_label("Value", exact=True)
+    await value.fill("typed")
+    (login,) = await site.login_tokens()
+    await site.cluster.request("DELETE", f"/v1/acl/token/{login['AccessorID']}")
+    await expect(tab.get_by_role("dialog")).to_contain_text("Your token has expired or was deleted.")
+    async with tab.expect_event("dialog") as leaving:
+        await tab.get_by_role("button", name=f"Log in with {MARKUP}").click(no_wait_after=True)
+    await (await leaving.value).dismiss()
+    await tab.keyboard.press("Escape")
+    await expect(tab.get_by_role("heading", name="Permission denied")).to_be_visible()
+    await expect(value).to_have_value("typed")
+
+
 async def test_a_callback_works_only_for_the_login_that_this_tab_started(site: Site, tab: Page) -> None:
     first = await site.authorize(await site.start_login(tab), "alice")
     other = await tab.context.new_page()

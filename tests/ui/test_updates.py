@@ -91,5 +91,6 @@ async def test_the_preview_stays_in_sight_in_a_long_form(empty: Node, page: Page
     preview = page.get_by_role("region", name="Effect on live calls")
     await expect(preview.get_by_role("heading")).to_be_in_viewport()
     await expect(preview).to_contain_text(re.compile(r"and 5 more(?!s)"))
+    await expect(page.get_by_role("button", name="Save")).to_be_in_viewport(ratio=1)
     await click(page, "Save")
     await expect(page.get_by_role("dialog")).to_have_count(0)

@@ -73,10 +73,10 @@ export const get = async (url, options) => (await read(url, options)).data;
 /** Like `read`, for a PUT that writes nothing, such as a validation. */
 export const evaluate = async (url, body, options = {}) => replyOf(url, await request("PUT", url, { ...options, body }));
 
-/** Write with a PUT, POST or DELETE, and return the decoded response. Throws ApiError. The options are those of `read`. */
+/** Write with a PUT, POST or DELETE, and return the decoded response. Throws ApiError. The options are those of `read`; the `anonymous` steps of a login are no writes. */
 export async function send(method, url, body, options = {}) {
   const response = await request(method, url, { ...options, body });
-  events.dispatchEvent(new CustomEvent("written", { detail: response.headers.get("X-Lictor-Warning") }));
+  if (!options.anonymous) events.dispatchEvent(new CustomEvent("written", { detail: response.headers.get("X-Lictor-Warning") }));
   return decode(response);
 }
 

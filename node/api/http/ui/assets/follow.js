@@ -88,7 +88,8 @@ async function readAfter(url, index, blocks, options) {
   try {
     return await read(query ? `${url}${url.includes("?") ? "&" : "?"}${query}` : url, { ...options, signal: AbortSignal.any([options.signal, timeout.signal]) });
   } catch (error) {
-    throw timeout.signal.aborted ? new ApiError(0, "This node is not responding.") : error;
+    // A denial outlasts the timeout if the user is asked for a token meanwhile.
+    throw timeout.signal.aborted && !error.status ? new ApiError(0, "This node is not responding.") : error;
   } finally {
     clearTimeout(timer);
     if (blocks) isBlocking = false;

@@ -58,10 +58,8 @@ export function preview(state) {
   function describe({ data: effects, gap }) {
     if (!effects.length && !gap) return hint(icon("check"), " No observed call would be blocked or newly allowed.");
     const groups = Map.groupBy(effects.filter((one) => !one.Unchecked), groupOf);
-    const unrecorded = new Set(effects.filter((one) => one.Unrecorded).map((one) => one.Destination));
     return [
-      Object.entries(GROUPS).map(([name, style]) => groups.has(name) && group(...style, groups.get(name), state.traffic)),
-      unrecorded.size > 0 && h("div", { class: "actions" }, [...unrecorded].slice(0, ROWS_MAX).map((service) => recordButton(service, simulate))),
+      Object.entries(GROUPS).map(([name, style]) => groups.has(name) && group(...style, groups.get(name), state.traffic, simulate)),
       effects.filter((one) => one.Unchecked).map((one) => warning(`Calls in ${one.Datacenter} may be affected`, one.Reason)),
       gap && warning("This preview may be incomplete", `${gap.text} This change may block other calls.`),
     ];
@@ -89,11 +87,20 @@ const item = (effect, traffic) =>
     {},
     h("span", { dir: "auto" }, h("bdi", {}, effect.Source), " → ", h("bdi", {}, effect.Destination), effect.Datacenter && ` in ${effect.Datacenter}`),
     h("span", { class: "faint" }, figures(effect, traffic)),
-    effect.Effect === "depends" && h("p", { class: "hint" }, effect.Reason),
   );
 
-function group(tone, iconName, title, effects, traffic) {
+/** `onRecording` is called once the user has turned recording on. */
+function group(tone, iconName, title, effects, traffic, onRecording) {
   const shown = effects.toSorted((a, b) => b.Calls - a.Calls).slice(0, ROWS_MAX);
   const more = effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${count(effects.length - ROWS_MAX)} more`);
-  return h("div", { class: `effect ${tone}` }, h("h3", {}, icon(iconName), title), h("ul", {}, shown.map((one) => item(one, traffic)), more));
+  const doubts = shown.filter((one) => one.Effect === "depends");
+  const unrecorded = new Set(doubts.filter((one) => one.Unrecorded).map((one) => one.Destination));
+  return h(
+    "div",
+    { class: `effect ${tone}` },
+    h("h3", {}, icon(iconName), title),
+    [...new Set(doubts.map((one) => one.Reason))].map((reason) => h("p", { class: "hint" }, `Because ${reason}.`)),
+    [...unrecorded].map((service) => recordButton(service, onRecording)),
+    h("ul", {}, shown.map((one) => item(one, traffic)), more),
+  );
 }

@@ -93,7 +93,7 @@ export function form({ fields, action, submit, cancel, scope, edited, danger = f
     try {
       await submit(Object.fromEntries(fields.map((one) => [one.name, one.read()])));
     } catch (error) {
-      fill(problem, error.message);
+      fill(problem, error.message).scrollIntoView({ block: "nearest" });
     } finally {
       button.disabled = false;
     }
