@@ -67,6 +67,8 @@ def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, 
         before = {row.name: row for row in _entry_rows(api, owns_fields, few_destinations(desired, prune=prune))}
     metas = _resulting_metas(desired, before.values(), prune=prune and not desired.empty_files)
     if any(metas.values()) and not owns_fields():
+        for name in sorted(set(_names_with(desired.entry_metas)) - desired.fully_listed):
+            raise UsageError(f"{INTENTIONS} {name} has a Meta without Sources: add them, or finalize the upgrade")
         metas = {}
     services = sorted({*before, *_names_with(desired.entry_jwts), *_names_with(metas)})
     if not services or not can_store_jwt(api, services[0]):

@@ -45,3 +45,6 @@ async def test_an_entry_with_meta_is_applied_and_exported_as_before(
         assert "service-intentions" not in capsys.readouterr().out
         assert await asyncio.to_thread(main, ["export", *flags, "-format", "json", "intentions"]) == 0
         assert list(json.loads(capsys.readouterr().out)) == ["Intentions"]
+        file.write_text(json.dumps({"Kind": ENTRY["Kind"], "Name": "shop", "Meta": {"owner": "ops"}}))
+        assert await asyncio.to_thread(main, ["apply", *flags, "-f", str(file)]) != 0
+        assert "has a Meta without Sources" in capsys.readouterr().err
