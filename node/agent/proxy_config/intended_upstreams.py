@@ -75,6 +75,7 @@ class IntendedUpstreamsFeed(TransparentFeed):
     """
 
     calls_mesh_names = False
+    accepts_other_spellings = False
     _views: tuple[View, View] | None = None
     """The intentions and the resolvers."""
     _inputs: tuple[object, ...] = ()

@@ -16,6 +16,7 @@ from node.backend.interface import ViewEvent
 from node.backend.selection.listed_instances import (
     called_endpoints,
     declared_ports,
+    endpoints_in,
     instances_by_key,
     instances_query,
     registered_protocol,
@@ -57,6 +58,8 @@ class PlanInstances:
         """The plan's targets. A protocol registered by their instances overrides configuration entries."""
         self.remote_services: list[tuple[str, str]] = []
         """The service and cluster of the targets in other clusters."""
+        self.in_any_spelling = ""
+        """A service whose targets keep the instances of all its spellings. Set it before the first `update`."""
         self._unknown: set[str] = set()
         """The plan's services whose instances have not been received."""
         self._plan_targets: Mapping[str, Target] = {}
@@ -185,8 +188,9 @@ class PlanInstances:
                 self._acquire(_service_of(target))
 
     def _endpoints_of(self, target: Target, view: View) -> tuple[Endpoint, ...]:
+        select = endpoints_in if target.service == self.in_any_spelling else called_endpoints
         try:
-            return called_endpoints(view, target, uses_failing=self._uses_failing or view.is_outdated)
+            return select(view, target, uses_failing=self._uses_failing or view.is_outdated)
         except BadFilter:  # only this target is empty, and the diagnosis names its filter
             return ()
 

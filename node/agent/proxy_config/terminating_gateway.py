@@ -15,7 +15,7 @@ from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.request_rules import RequestRules
 from node.agent.proxy_config.unlinked_destinations import Owners, UnlinkedDestinations
 from node.backend.selection.eligibility import eligibility, most_eligible
-from node.backend.selection.proxy_settings import mode_of
+from node.backend.selection.proxy_settings import mode_of, other_spellings
 from node.backend.state_reads.live_views import View, ViewSet
 from raftstate.entries.destination import destination_endpoints, stored_destination
 from raftstate.entries.extensions import declared_authz
@@ -255,6 +255,8 @@ def service_of(
     uses_failing: bool = False,
 ) -> ExternalService:
     """Return the gateway's configuration for one external service. ``uses_failing``: see `eligibility`."""
+    if others := other_spellings((row.service.service for row in instances), link.service):
+        instances = tuple(row for row in instances if row.service.service not in others)
     protocol = default_protocol(defaults, proxy_defaults) or "tcp"
     destination = stored_destination(defaults)
     default_port = _default_port(instances)

@@ -32,6 +32,7 @@ from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 from raftstate.model.values.clusters import (
     split_qualified_name,
 )
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.wording import join_names
 
 Entry = Mapping[str, Any] | None
@@ -65,6 +66,15 @@ def _directory_for(token: Authorizer, rows: tuple[MeshService, ...]) -> _Directo
     return _Directory(rows, token, tuple(visible), tuple(sorted(restricted)), tuple(sorted(ports)))
 
 
+def _is_ambiguous(service: str) -> bool:
+    """Whether a service's virtual address may have been resolved for another spelling.
+
+    The address belongs to the first one that was registered. But apps resolve names in lower case, so the calls to the
+    address of ``DB`` may be meant for ``db``.
+    """
+    return service != name_key(service)
+
+
 def _dns_port(proxy: ServiceProxy, proxy_defaults: Entry) -> int:
     """Return the port of the sidecar's DNS resolver; 0 if none is set, or it is invalid."""
     return resolve_settings(proxy.config, None, proxy_defaults).transparent_dns_port
@@ -80,6 +90,8 @@ class TransparentFeed:
     """Watches the virtual addresses and the on-demand upstreams, while the proxy is in transparent mode."""
 
     calls_mesh_names = True
+    accepts_other_spellings = True
+    """Whether the proxy accepts a certificate in another spelling than its upstream's."""
 
     def __init__(
         self,
@@ -230,6 +242,7 @@ class TransparentFeed:
                     continue
                 if item is None or item.destination != (service, cluster):
                     item = OnDemandUpstream(name, (service, cluster), self._view_set, self._new_feed)
+                    item.feed.calls_any_spelling = self.accepts_other_spellings and _is_ambiguous(service)
                 item.routed = routed
                 item.update(proxy, configure)
             self._upstreams[name] = item

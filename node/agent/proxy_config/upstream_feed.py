@@ -52,6 +52,8 @@ class UpstreamFeed:
         """Set if the upstream represents a gateway's listener."""
         self.bypasses_chain = False
         """Whether the upstream has all instances of its service, regardless of routers, splitters and resolvers."""
+        self.calls_any_spelling = False
+        """Whether the app may mean another spelling of the service than the upstream's."""
         self._options = options
         self._view_set = view_set
         self._by_name: View | None = None
@@ -185,6 +187,8 @@ class UpstreamFeed:
             port = self._called_port(routing)
             plan = routing.plan_for(port)
             result = msgspec.structs.replace(result, default_ports=routing.default_ports(port))
+        if self.calls_any_spelling:
+            self._instances.in_any_spelling = resolution.service
         self._instances.use_failing(is_outdated or panic_threshold(result.config) > 0)
         if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
             return unavailable

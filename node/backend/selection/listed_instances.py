@@ -91,7 +91,9 @@ def called_endpoints(view: View, target: Target, *, uses_failing: bool) -> tuple
     """Like `endpoints_in`, without the instances of `other_spellings`. Raises BadFilter."""
     endpoints = endpoints_in(view, target, uses_failing=uses_failing)
     service = str(view.params.get("service", ""))
-    others = view.memo("other spellings", lambda: other_spellings(map(_endpoint, _instances(view)), service))
+    others = view.memo(
+        "other spellings", lambda: other_spellings((item.endpoint.service for item in _instances(view)), service)
+    )
     return tuple(item for item in endpoints if item.service not in others) if others else endpoints
 
 

@@ -241,17 +241,17 @@ def endpoints_of(
     destination = destination or (target.service if target is not None else "")
     matches = selector(target) if target is not None else None
     rows = list(rows)
-    others = other_spellings((endpoint_of(row, None, destination) for row in rows), destination)
+    others = other_spellings((endpoint_of(row, None, destination).service for row in rows), destination)
     endpoints = (endpoint_of(row, target, destination) for row in filter(matches, rows))
     return tuple(sorted((item for item in endpoints if item.service not in others), key=endpoint_sort_key))
 
 
-def other_spellings(instances: Iterable[Endpoint], service: str) -> set[str]:
-    """Return the spellings that get none of a service's calls, given all instances that its name finds.
+def other_spellings(registered: Iterable[str], service: str) -> set[str]:
+    """Return the spellings that get none of a service's calls, given those of all instances that its name finds.
 
     ACLs match exact names, so ``DB`` may have another owner than ``db``. It is called only if ``db`` has no instance.
     """
-    names = {item.service for item in instances}
+    names = set(registered)
     if service not in names:
         return set()
     return {name for name in names if name != service and name_key(name) == name_key(service)}

@@ -50,3 +50,13 @@ def test_a_sidecar_without_gateway_support_gets_an_error_instead_of_a_route() ->
     ):
         assert (found.endpoints, found.targets) == ((), {})
         assert "terminating gateway egress; restart an older sidecar" in found.error
+
+
+def test_a_gateway_calls_another_spelling_only_if_the_linked_one_has_no_instance() -> None:
+    def called(**ports: int) -> list[int]:
+        rows = (ServiceInstance("n", name, name, port=port) for name, port in ports.items())
+        instances = tuple(InstanceHealth(Node("n", "127.0.0.1"), row, ()) for row in rows)
+        return [item.port for item in service_of(GatewayLink("db"), instances, None, (), None).endpoints]
+
+    assert called(db=1, DB=2) == [1]
+    assert called(DB=2) == [2]
