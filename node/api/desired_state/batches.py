@@ -25,8 +25,11 @@ WILDCARD = "*"
 _PLAIN_FIELDS = ("Action", "Description", "Meta")
 _CLOSED_KINDS = (
     "service-defaults", PROXY_DEFAULTS.name, "jwt-provider", "service-resolver", "service-router", "service-splitter",
+    "mesh", "inline-certificate", "file-system-certificate", "acme-certificate", "request-limits", "request-tests",
 )  # fmt: skip
 """A new entry of these kinds, unlike a gateway's route or an export, brings a service no new callers."""
+_ENTRANCE_KINDS = ("api-gateway", "ingress-gateway", "terminating-gateway", "exported-services")
+"""A new entry of these kinds only adds calls, so it can be written after the intentions."""
 
 
 class _Stage(IntEnum):
@@ -43,6 +46,8 @@ class _Stage(IntEnum):
     DENY_DELETIONS = auto()
     INTENTIONS_ENTRIES = auto()
     """Their ``JWT`` and ``Meta``. A later transaction that deleted an entry's last source would remove them again."""
+    ENTRANCES = auto()
+    """See `_entrances`."""
     OTHER_DELETIONS = auto()
 
 
@@ -55,6 +60,7 @@ def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
     stages = {}
     if _fits(inseparable):
         stages = {id(change): _Stage.OTHER_WRITES for change in related if _stage(change) is _Stage.ALLOW_WRITES}
+        stages |= dict.fromkeys(map(id, _entrances(related)), _Stage.ENTRANCES)
         stages |= dict.fromkeys(map(id, inseparable), _Stage.RELATED)
 
     def stage_of(change: Change) -> _Stage:
@@ -63,7 +69,7 @@ def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
     batches: list[list[Change]] = []
     for stage, group in itertools.groupby(sorted(changes, key=stage_of), key=stage_of):
         rows = list(group)
-        batches += [rows] if stage in (_Stage.ENTRIES, _Stage.RELATED) else _packed(rows)
+        batches += [rows] if stage in (_Stage.ENTRIES, _Stage.RELATED, _Stage.ENTRANCES) else _packed(rows)
     return batches
 
 
@@ -81,9 +87,26 @@ def _inseparable(related: list[Change]) -> list[Change]:
     """Return the related changes that go into one transaction: all if they fit, or else those that need to."""
     if _size(related) <= RELATED_BYTES_MAX:
         return related
+    written_last = set(map(id, _entrances(related)))
+    related = [change for change in related if id(change) not in written_last]
     entries = filter(_is_entry, related)
     keeps_callers = all(change.before is None and change.row.kind in _CLOSED_KINDS for change in entries)
     return [change for change in related if not _is_separable(change, keeps_callers=keeps_callers)]
+
+
+def _entrances(related: Sequence[Change]) -> list[Change]:
+    """Return the new gateways with their routes, and the new exports, if the plan's other entries open nothing."""
+    entries = list(filter(_is_entry, related))
+    if any(change.before is not None for change in entries):
+        return []
+    gateways = {change.row.name for change in entries if change.row.kind == "api-gateway"}
+
+    def is_entrance(row: Row) -> bool:
+        parents = {parent.get("Name") for parent in row.fields.get("Parents") or ()}
+        return row.kind in _ENTRANCE_KINDS or (bool(parents) and parents <= gateways)
+
+    opening = [change for change in entries if change.row.kind not in _CLOSED_KINDS]
+    return opening if all(is_entrance(change.row) for change in opening) else []
 
 
 def _is_separable(change: Change, *, keeps_callers: bool) -> bool:

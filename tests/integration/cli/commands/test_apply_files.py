@@ -256,6 +256,18 @@ def test_a_check_that_moves_from_a_gateway_to_intentions_is_never_absent() -> No
     assert not separates_related(changes)
 
 
+def test_a_first_large_plan_opens_its_gateways_after_their_intentions() -> None:
+    first = [Change(None, Row("service-defaults", "b", {"Protocol": "http"})), Change(None, Row("mesh", "mesh", {}))]
+    last = [
+        Change(None, Row("api-gateway", "edge", {})),
+        Change(None, Row("http-route", "shop", {"Parents": [{"Name": "edge"}], "Services": ["b"]})),
+    ]
+    changes = [*last, *first, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
+    require_safe_order(changes)
+    batches = split_batches(changes)
+    assert (batches[0], batches[-1]) == (first, last)
+
+
 def test_a_plan_that_has_no_safe_order_is_refused() -> None:
     route = Change(None, Row("http-route", "shop", {"Services": ["b"]}))
     changes = [route, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
