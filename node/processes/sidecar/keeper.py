@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     import psutil
 
 MESSAGE_MAX = 4096
+STOPPING = "STOPPING=1"
 
 
 class Keeper:
@@ -35,6 +36,8 @@ class Keeper:
         self._process: psutil.Process | None = None
         """The current process, which psutil does not confuse with a later one that has its ID."""
         self.stop_requested = False
+        self.has_announced_stop = False
+        """Whether the sidecar has begun an orderly shutdown."""
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(self._directory / "notify"))
@@ -55,6 +58,7 @@ class Keeper:
                 )
 
     def _handle_notification(self, lines: list[str], sockets: list[socket.socket]) -> None:
+        self.has_announced_stop |= STOPPING in lines
         for line in lines:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():

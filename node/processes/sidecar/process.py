@@ -14,9 +14,10 @@ from dataclasses import replace
 
 from node.api.client.client import ApiClient
 from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, was_stopped
+from node.host.service_manager import notify
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.hot_restart import WRAPPED_VARIABLE, HotRestart
-from node.processes.sidecar.keeper import Keeper
+from node.processes.sidecar.keeper import STOPPING, Keeper
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.ports import AutoPortSockets
 from node.processes.sidecar.reload import reload_report
@@ -89,6 +90,8 @@ class SidecarProcess:
         self._watchers.append(asyncio.ensure_future(self._take_over()))
         try:
             code = await runner.serve(self._run_command if self._plan.command else None)
+            if WRAPPED_VARIABLE in os.environ and not (runner.replaced or runner.replaces):
+                notify(STOPPING)
             if code is None:  # a signal came before the app was started
                 return 128 + self._signals[0] if self._plan.command else 0
             return code
@@ -120,9 +123,13 @@ class SidecarProcess:
             self._watchers.append(asyncio.ensure_future(self._stop_with_replacement(keeper)))
 
     async def _stop_with_replacement(self, keeper: Keeper) -> None:
-        """Kill the app if the sidecar that replaced this one dies, as it is killed when this one dies."""
+        """End the app with the sidecar that replaced this one: by SIGTERM if that was stopped, or else by SIGKILL."""
         await keeper.wait()
         if keeper.stop_requested:
+            return
+        if keeper.has_announced_stop and self._child is not None:
+            self._child_signals.add(signal.SIGTERM)
+            await asyncio.to_thread(ProcessTree(self._child.pid).end, APP_KILL_AFTER_S)
             return
         self.runner.fatal_error = f"the sidecar (process {keeper.pid}) has exited, so the app was killed"
         if self._namespace is not None and self._namespace.private is not None:

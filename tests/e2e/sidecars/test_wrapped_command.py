@@ -214,3 +214,15 @@ def test_a_command_and_its_children_die_with_their_sidecar(agent: str, tmp_path:
             pid = int(wait_until(lambda: re.search(r"(\d+) is the sidecar now", log.read_text()))[1])
         os.kill(pid, signal.SIGKILL)
         asyncio.run(asyncio.wait_for(wait_for_exit(processes), PATIENCE_S))
+
+
+def test_stopping_the_replacement_lets_the_command_shut_down(agent: str, tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    script = ("sh", "-c", "trap 'exit 0' TERM; echo started; sleep 600 & wait; exit 0")
+    with wrapped(agent, log, "connect", "-register", "-name", "stopped-later", app=script) as sidecar:
+        sidecar.line()
+        wait_until(lambda: "is ready" in log.read_text())
+        sidecar.process.send_signal(signal.SIGUSR2)
+        pid = int(wait_until(lambda: re.search(r"(\d+) is the sidecar now", log.read_text()))[1])
+        os.kill(pid, signal.SIGTERM)
+        assert sidecar.process.wait(2 * PATIENCE_S) == 0
