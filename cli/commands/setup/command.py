@@ -253,7 +253,7 @@ def setup_https(args: Args) -> None:
     url = ""
     if node.https_port:
         await_ready(supervisor, Unit(AGENT_UNIT), lambda: https.handshake_problem(node, ca_pem))
-        url = f"https://{host_port(https.reachable_address(node), node.https_port)}"
+        url = f"https://{host_port(https.reachable_host(config, node, ca_pem), node.https_port)}"
     if args.boolean("json"):
         print_json({"Changed": is_changed, "Address": url, "CAFile": ca_file})
         return

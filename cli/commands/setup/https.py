@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import write_private, write_public
 from node.migration.units.lictor_units import BESIDE_FILE
 from node.security.tls.contexts import TlsFiles
+from node.security.tls.https_names import cluster_dns_names
 
 DEFAULT_PORT = 8501
 FLAGS = (
@@ -92,9 +94,12 @@ def _require_free(node: NodeConfig) -> None:
         ) from None
 
 
-def reachable_address(node: NodeConfig) -> str:
-    """Return the address at which clients reach the node's HTTPS API."""
-    return node.advertise_address if node.https_address in ANY_ADDRESS else node.https_address
+def reachable_host(config: ClusterConfig, node: NodeConfig, ca_pem: str) -> str:
+    """Return the address of the node's HTTPS API, or its DNS name if its certificate lacks that address."""
+    address = node.advertise_address if node.https_address in ANY_ADDRESS else node.https_address
+    if handshake_problem(node, ca_pem, (address,)):
+        return cluster_dns_names(config, f"{node.name}.node")[0]
+    return address
 
 
 def ca_file(config: ClusterConfig) -> Path:
@@ -102,15 +107,15 @@ def ca_file(config: ClusterConfig) -> Path:
     return TlsFiles(config.tls_dir).ca
 
 
-def handshake_problem(node: NodeConfig, ca_pem: str) -> str:
-    """Return why the node does not serve a certificate with all of its ``https_names``, or ""."""
+def handshake_problem(node: NodeConfig, ca_pem: str, names: Sequence[str] = ()) -> str:
+    """Return why the node does not serve a certificate with all ``names``, by default its ``https_names``, or ""."""
     context = ssl.create_default_context(cadata=ca_pem)
     if node.https_cert_file:  # its CA and its names are unknown
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     address = ANY_ADDRESS.get(node.https_address, node.https_address), node.https_port
     try:
-        for name in node.https_names or ("localhost",):
+        for name in names or node.https_names or ("localhost",):
             with socket.create_connection(address, timeout=2.0) as connection:
                 context.wrap_socket(connection, server_hostname=name.replace("*", "any")).close()
     except OSError as error:

@@ -131,3 +131,14 @@ def test_one_command_turns_https_on_and_off(tmp_path: Path) -> None:
         assert (server.directory / "cluster.toml").read_text() == config
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port))
+
+
+def test_setup_prints_a_name_if_a_clients_certificate_lacks_its_address(tmp_path: Path) -> None:
+    """As behind a NAT. Here, the address is the server's."""
+    (port,) = free_ports(1)
+    with set_up_hosts(tmp_path, "server-1", "client-1") as (server, client):
+        server.shell(f"lictor setup server {server.flags} -bind 127.0.0.5 -rpc-port {server.rpc_port}")
+        server.shell("lictor join-token create >join.token")
+        client.join(server.home / "join.token")
+        result = json.loads(client.shell(f"lictor setup https -address 127.0.0.5 -port {port} -json"))
+        assert result["Address"] == f"https://client-1.node.consul:{port}"
