@@ -20,6 +20,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.api.http.endpoints import simulation
+from node.api.http.reads import call_viewer
 from node.backend.protocol.reports import AgentTraffic, Report, SidecarState
 from node.observability.traffic import call_memory, decisions, request_rules, simulate
 from node.observability.traffic.ledger import Ledger
@@ -314,7 +315,7 @@ FAULTS: dict[str, tuple[Any, str, Callable[[Any], Any]]] = {
     "requests have no headers": (simulate, "reduced", without_headers),
     "every JWT is valid": (request_rules, "has_jwts", lambda _: lambda *args: True),
     "audit mode never ends": (simulate.Prediction, "_leaves_audit", lambda _: lambda *args: False),
-    "Envoy has no callers": (simulation, "gaps_of", lambda _: lambda *args: ()),
+    "Envoy has no callers": (call_viewer, "gaps_of", lambda _: lambda *args: ()),
 }
 
 
