@@ -68,7 +68,7 @@ def agent(*, freezes: bool, is_slow: bool = False) -> Iterator[str]:
                     self.rfile.read(size + 2)
                 self.rfile.readline()
             body = snapshot() if is_transfer else b'{"SourceDatacenter": ""}'
-            self.send_response(200)
+            self.send_response(404 if self.path.startswith("/v1/kv/") else 200)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             step = len(body) // 20 + 1
