@@ -88,7 +88,7 @@ class Decisions:
     def between(self, source: str, service: str) -> list[tuple[Side, Side]]:
         """Return each distinct pair of an old and a new decision. ``source`` is named as in the traffic."""
         found = {}
-        for caller in self._callers(source):
+        for caller in self.callers(source):
             for instance, port in self._endpoints(service):
                 old = self._decide(0, caller, service, instance, port)
                 new = self._decide(1, caller, service, instance, port)
@@ -104,7 +104,8 @@ class Decisions:
             sources[Identity(OTHER_SERVICE if name == WILDCARD else name, cluster=cluster).name] = None
         return sources
 
-    def _callers(self, source: str) -> list[Identity]:
+    def callers(self, source: str) -> list[Identity]:
+        """Return an instance of a source for each way in which intentions treat its instances."""
         caller = Identity.named(source)
         named = self._named.get(name_key(caller.service))
         if not named or caller.peer:

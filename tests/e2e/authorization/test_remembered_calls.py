@@ -156,6 +156,43 @@ async def test_the_preview_inherits_the_jwt_of_the_entry(dc: Datacenter) -> None
     assert effect == "depends"
 
 
+async def test_calls_through_a_wildcard_may_need_the_intention_to_a_hosts_own_service(
+    dc: Datacenter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def external(name: str, host: str) -> dict[str, Any]:
+        return {"Kind": "service-defaults", "Name": name, "Destination": {"Addresses": [host], "Port": 443}}
+
+    monkeypatch.setattr(prediction, "REPORTS_S", 0.0)
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", dc.token)
+    gateway = {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "api"}]}
+    for entry in (external("api", "*.example.com"), external("pay", "pay.example.com"), gateway):
+        await dc.put("/v1/config", entry)
+    rows = [rule("web", destination="pay"), rule("*", action="deny", destination="*")]
+    await dc.put("/v1/batch", [{"Intention": row} for row in rows])
+    count(dc, "server-1", "web")
+    await until_cut(dc, "web")
+
+    denial = rule("web", action="deny", destination="pay")
+    for row in (denial, rule("web", "/", destination="pay")):
+        ((effect, source, reason),) = await predict(dc, row)
+        assert (effect, source, "pay.example.com through the wildcard of api" in reason) == ("depends", "web", True)
+    assert await predict(dc, denial, SinceSeconds=0.001) == []
+    assert await predict(dc, rule("cart", destination="pay"), rule("job", action="deny", destination="pay")) == []
+    assert [row[:2] for row in await predict(dc, ConfigEntries=[external("new", "*.eu.example.com")])] == [
+        ("depends", "web")
+    ]
+    assert await predict(dc, ConfigEntries=[external("new", "example.org")]) == []
+
+    await dc.put("/v1/acl/policy", {"Name": "pay", "Rules": TEAM.replace("api", "pay")})
+    token = (await dc.put("/v1/acl/token", {"Policies": [{"Name": "pay"}]}))["SecretID"]
+    ((effect, source, reason),) = await predict(dc, denial, token=token, node="client-1")
+    assert (effect, source, "the token cannot read" in reason) == ("depends", "*", True)
+    assert await predict(dc, rule("cart", destination="pay"), token=token, node="client-1") == []
+
+    assert "the intentions for pay are kept" in await lictor(dc, "intentions", "learn", "-apply", "-prune")
+    assert "pay" in {row["DestinationName"] for row in await dc.get("/v1/connect/intentions")}
+
+
 async def test_the_commands_report_what_they_cannot_judge(
     dc: Datacenter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

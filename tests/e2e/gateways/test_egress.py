@@ -189,3 +189,20 @@ def test_why_explains_a_certificate_error(lictor: Mesh, folder: Path) -> None:
 
             wait_until(lambda: "its certificate is not for shop.example" in why(), explain=why)
             assert "it is for localhost" in why()
+
+
+def test_why_names_the_hosts_that_are_excluded_from_a_wildcard(lictor: Mesh) -> None:
+    for name, host in (("sites", "*.sites.localhost"), ("pay", "pay.sites.localhost")):
+        destination = {"Addresses": [host], "Port": 443}
+        lictor.api().put("/v1/config", {"Kind": "service-defaults", "Name": name, "Destination": destination})
+    lictor.api().put("/v1/config", {"Kind": "terminating-gateway", "Name": "wide", "Services": [{"Name": "sites"}]})
+    with running([sys.executable, "-m", "cli", "gateway", "wide"], env=lictor.environment()):
+        lictor.stand("reader", "reader-1", upstreams="sites")
+        lictor.lictor("intentions", "create", "reader", "sites")
+
+        def why() -> str:
+            return " ".join(lictor.lictor("why", "reader", "sites", may_fail=True).stdout.split())
+
+        wait_until(lambda: "deny pay.sites.localhost (pay)" in why(), explain=why)
+        lictor.lictor("intentions", "create", "reader", "pay")
+        assert "nothing is blocking" in why()

@@ -20,6 +20,7 @@ from node.api.http.reads.call_evidence import (
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
 from node.api.http.reads.shared_datacenters import read_shared
+from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls, json_response
@@ -34,6 +35,7 @@ from node.observability.traffic.ledger import KEEP_S
 from node.observability.traffic.merge import seen_pair, time_text, with_remembered_egress
 from node.observability.traffic.proposal import Proposal
 from node.observability.traffic.simulate import DEPENDS, Effect, Evidence, Prediction, changed, unchecked_effect
+from node.observability.traffic.wildcard_calls import WildcardChange
 from proxy.authz import compile_policy
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import ALLOW, DENY, WILDCARD, Intention
@@ -137,6 +139,9 @@ async def _predict(
     since = now - min(body.since_seconds or KEEP_S, KEEP_S)
     viewer = Viewer(ctx, origin)
     effects = await _egress_effects(ctx, viewer, proposal, default_allow, since) if proposal.changes_egress else []
+    if (complete := await with_hidden_rules(origin, proposal)) is not None:
+        rules = complete.rules(None, ctx.default_allow, default_allow)
+        effects += await wildcard_effects(viewer, WildcardChange(*rules, ignores_audit=body.ignore_audit), since)
     services = proposal.services if default_allow == ctx.default_allow else None
     if services is not None and not services:
         return _Result(effects, 0.0)
