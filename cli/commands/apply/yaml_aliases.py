@@ -8,7 +8,8 @@ from node.config.input.bounds import TOO_DEEP
 
 NODE_BYTES = 64
 """What a value counts beside its text."""
-REPEATED_BYTES_MAX = 8 << 20
+REPEATED_BYTES_MAX = 64 << 20
+"""Enough for 1,000 intentions that share 100 permissions."""
 REPEATED_BYTES_PER_CHAR = 100
 """A file may repeat so much more for each of its own characters."""
 
@@ -32,7 +33,7 @@ class AliasBudget:
         self._repeated_bytes += self._size(node)
         if self._repeated_bytes > self._limit_bytes:
             raise TooRepetitive(
-                f"its aliases repeat more than {self._limit_bytes >> 20} MiB: use fewer aliases within aliases"
+                f"its aliases repeat more than {self._limit_bytes >> 20} MiB: use fewer, or split the file"
             )
 
     def _size(self, node: Any) -> int:

@@ -21,10 +21,10 @@ def _nested(first: str, level: str, levels: int) -> str:
 @pytest.mark.parametrize(
     "text",
     [
-        _nested("x", "[%s]", 6),
-        _nested("{k: v}", "{<<: [%s]}", 6),
-        _nested("x" * 20_000, "[%s]", 3),
-        "---\n".join([_nested("x", "[%s]", 5)] * 3),
+        _nested("x", "[%s]", 7),
+        _nested("{k: v}", "{<<: [%s]}", 7),
+        _nested("x" * 20_000, "[%s]", 4),
+        "---\n".join([_nested("x", "[%s]", 6)] * 3),
     ],
     ids=["lists", "merges", "text", "documents"],
 )
@@ -41,7 +41,7 @@ def test_a_value_cannot_contain_itself(text: str) -> None:
 
 def test_many_rows_can_share_a_large_value() -> None:
     permissions = ", ".join(f"{{Action: allow, HTTP: {{PathPrefix: /p{number}}}}}" for number in range(100))
-    rows = "".join(f"- {{Source: s{number}, Destination: api, Permissions: *all}}\n" for number in range(150))
+    rows = "".join(f"- {{Source: s{number}, Destination: api, Permissions: *all}}\n" for number in range(1000))
     [document] = parse_documents(f"all: &all [{permissions}]\nIntentions:\n{rows}", "mesh.yaml")
     assert len(document["Intentions"][-1]["Permissions"]) == 100
 
