@@ -252,7 +252,8 @@ class _Records:
 
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
-        self._values = msgpack.Unpacker(raw=True, max_buffer_size=4 * _READ_BYTES, max_array_len=0, max_map_len=0)
+        # The header has one field. Without its extension, msgpack also applies the limits to what it skips.
+        self._values = msgpack.Unpacker(raw=True, max_buffer_size=4 * _READ_BYTES, max_array_len=0, max_map_len=1)
         self._has_header, self._has_type = False, False
 
     def feed(self, data: bytes) -> Iterator[bytes]:

@@ -11,6 +11,7 @@ import tracemalloc
 from collections.abc import Callable, Iterator
 
 import msgpack
+import msgpack.fallback
 import pytest
 
 from raftstate.errors import SnapshotDamaged
@@ -118,3 +119,9 @@ def test_a_small_file_that_unpacks_to_a_large_one_is_refused_early(pack: Callabl
         assert tracemalloc.get_traced_memory()[1] < 12 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_an_archive_is_read_without_msgpacks_extension(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(msgpack, "Unpacker", msgpack.fallback.Unpacker)
+    snapshot = _snapshot()
+    assert _read(_archive(snapshot)) == snapshot
