@@ -85,7 +85,7 @@ def shortlist_of(rules: list[RequiredRegex | None], read: Callable[[Any, str, st
     for (subject, name), members in by_subject.items():
         for start in range(0, len(members) - PATTERNS_MIN + 1, PATTERNS_MAX):
             some = members[start : start + PATTERNS_MAX]
-            compiled_set = compile_set([*[pattern for _, pattern in some], _ANY_TEXT])
+            compiled_set = compile_set((*[pattern for _, pattern in some], _ANY_TEXT))
             if compiled_set is not None:
                 positions = [number for number, _ in some]
                 groups.append(_Group(subject, name, positions, compiled_set))

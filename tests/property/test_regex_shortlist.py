@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import random
 from types import SimpleNamespace
+from unittest import mock
+
+import re2
 
 from proxy.authz.intentions import compile_policy
 from proxy.authz.permission import compile_permission, permission_shortlist
@@ -143,3 +146,12 @@ def test_a_gateway_follows_changes_of_its_expressions() -> None:
         index.update({name: route for name, route in routes.items() if name != omitted})
         match = index.find(request)
         assert (match and match.route) == expected
+
+
+def test_callers_with_the_same_permissions_share_a_set() -> None:
+    permissions = tuple(Permission("allow", HTTPMatch(path_regex=f"/shared{number}/.*")) for number in range(3))
+    policy = compile_policy([Intention(f"web{at}", "api", permissions=permissions) for at in range(20)], False)
+    with mock.patch.object(re2.Set, "FullMatchSet", wraps=re2.Set.FullMatchSet) as created:
+        for at in range(20):
+            assert policy.decide_request(Identity(f"web{at}"), "api", "", Request("GET", "/shared2/x")).allowed
+    assert created.call_count == 1

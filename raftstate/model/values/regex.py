@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from functools import lru_cache
 from typing import Any
 
 MEMORY_BYTES = 1 << 20
 SET_MEMORY_BYTES = 8 << 20
+CACHED_SETS_MAX = 16
+"""The intentions of many callers often have the same permissions."""
 
 
 def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
@@ -24,7 +26,8 @@ def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
         raise ValueError(reason.decode(errors="replace") if isinstance(reason, bytes) else reason) from None
 
 
-def compile_set(patterns: Iterable[str]) -> Any:
+@lru_cache(maxsize=CACHED_SETS_MAX)
+def compile_set(patterns: tuple[str, ...]) -> Any:
     """Compile patterns that match whole texts into one ``re2.Set``; None if one is invalid, or all are too large."""
     import re2
 
