@@ -11,8 +11,9 @@ from typing import Any
 
 from cli.api.client import Api
 from cli.commands.apply.entry_jwt import entry_jwts, few_destinations
-from cli.errors import NoAgent, Rejected, UserFacingError
+from cli.errors import NoAgent, OutcomeUnknown, Rejected, UserFacingError
 from cli.terminal.output import note
+from node.api.client.errors import Busy
 from node.api.client.subjects.catalog import TXN_BYTES_MAX, TXN_KEYS_MAX
 from node.api.desired_state.durations import warn_missing_units
 from node.api.desired_state.plan import folder_of
@@ -129,7 +130,10 @@ def keys(api: Api, sizes: Mapping[str, int]) -> Iterator[Row]:
         while pending and len(names) < count_max and size + sizes[pending[0]] <= TXN_BYTES_MAX:
             size += sizes[pending[0]]
             names.append(pending.popleft())
-        rows = list(_some_keys(api, names))
+        rows = _keys_together(api, names) if len(names) > 1 else list(_each_key(api, names))
+        if rows is None:
+            yield from _each_key(api, [*names, *pending])
+            return
         yield from rows
         fitting = TXN_BYTES_MAX * len(names) // (1 + sum(map(_value_size, rows)))
         count_max = min(TXN_KEYS_MAX, 4 * count_max, max(fitting, 1))
@@ -139,14 +143,13 @@ def _value_size(key: Row) -> int:
     return len(key.name) + len(key.fields.get("Base64") or key.fields.get("Value", ""))
 
 
-def _some_keys(api: Api, names: list[str]) -> Iterator[Row]:
-    if len(names) > 1:
-        try:
-            outcome: Any = api.catalog.read_keys(names)
-            return (key_from_api(item["KV"]) for item in outcome["Results"] if item["KV"]["ModifyIndex"])
-        except (Rejected, NoAgent):
-            pass  # a proxy may allow only GET; otherwise the read of the key in question tells why
-    return _each_key(api, names)
+def _keys_together(api: Api, names: list[str]) -> list[Row] | None:
+    """Read keys in a transaction; None if that fails. Proxies, rate limits and retries take it for a write."""
+    try:
+        outcome: Any = api.catalog.read_keys(names)
+    except (Rejected, NoAgent, Busy, OutcomeUnknown):
+        return None  # if a key is at fault, its own read tells why
+    return [key_from_api(item["KV"]) for item in outcome["Results"] if item["KV"]["ModifyIndex"]]
 
 
 def _each_key(api: Api, names: Iterable[str]) -> Iterator[Row]:

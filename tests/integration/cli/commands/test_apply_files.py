@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from cli.api.client import Api
 from cli.commands.apply.command import require_safe_order
 from cli.commands.apply.formats import read_documents, write_document
-from cli.commands.apply.state import without_pasted_keys
+from cli.commands.apply.state import keys, without_pasted_keys
 from cli.errors import CliError, UsageError
 from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
@@ -289,3 +290,17 @@ def test_an_export_omits_private_keys_that_an_older_agent_returns(capsys: pytest
     for kind in ("service-defaults", "intention"):
         assert "TWFkZVVw" not in str(without_pasted_keys(Row(kind, "web", {"Meta": {"note": key}})).fields)
         assert f"{kind} 'web' contains a private key" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("reply", [None, (429, b"rate limit exceeded"), (405, b"")], ids=["lost", "limited", "proxy"])
+def test_keys_are_read_from_an_agent_that_takes_no_writes(reply: Any) -> None:
+    entry = b'[{"Key": "k", "Flags": 0, "Value": "eA==", "ModifyIndex": 3}]'
+    names = ["k", *(f"missing{number}" for number in range(11))]
+
+    def script(_number: int, path: str) -> Any:
+        return {"/v1/txn": reply, "/v1/kv/k": (200, entry)}.get(path, (404, b""))
+
+    with agent(script) as fake:
+        rows = list(keys(Api(fake.address, wait_s=0.0), dict.fromkeys(names, 1)))
+    assert [(row.name, row.fields) for row in rows] == [("k", {"Value": "x"})]
+    assert [method for method, _, _ in fake.requests].count("PUT") == 1
