@@ -9,6 +9,7 @@ from typing import Final
 
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
+from proxy.http.outcomes import CLIENT_ERROR
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, DENIED, NAMES_MAX, OTHERS, BreakdownRow
 
 SUBSETS_MAX: Final = 1024
@@ -55,7 +56,8 @@ class BreakdownCounters:
             if not target.service:
                 return
             tables = self._services[target.service] = _ServiceTables()
-        tables.subsets.add(DENIED if is_denied and target.subset else target.subset, outcome, bucket)
+        is_set_aside = is_denied and outcome == CLIENT_ERROR  # an app can send the mark, but not hide errors with it
+        tables.subsets.add(DENIED if is_set_aside and target.subset else target.subset, outcome, bucket)
         tables.instances.add(instance, outcome, bucket)
         tables.routes.add(route, outcome, bucket)
 

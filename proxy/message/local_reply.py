@@ -10,7 +10,7 @@ import json
 from typing import Final
 from urllib.parse import quote
 
-from proxy.message.headers import NO_HEADERS, Headers, headers_of
+from proxy.message.headers import NO_HEADERS, HeaderNames, Headers, headers_of
 
 APP: Final = "app"
 """The origin of a response that is not a local reply."""
@@ -93,8 +93,9 @@ APP_DOWN_HEADER: Final = "x-lictor-app-down"
 """Tells a calling Envoy that a response is one of `APP_FAILURES`, and not the application's own."""
 _APP_IS_DOWN: Final = headers_of([(APP_DOWN_HEADER.encode(), b"true")])
 DENIED_BY_HEADER: Final = b"x-lictor-denied-by"
-"""Tells a caller that a response is the intentions' denial. It names the service, because an app may relay the denial
-of its own call, which is then that app's response."""
+"""Tells a calling proxy that a response is the intentions' denial. It names the service, because an app behind Envoy
+may relay the denial of its own call, which is then that app's response. Built-in callers remove it."""
+DENIAL_MARK: Final = HeaderNames([DENIED_BY_HEADER])
 _JSON: Final = headers_of([(b"content-type", b"application/json")])
 
 

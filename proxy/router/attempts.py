@@ -258,8 +258,8 @@ class Attempts:
             self.instance.stats.end_silence()
 
     def note_denial(self, header: bytes) -> None:
-        """Take the `DENIED_BY_HEADER` of a response; empty if it has none."""
-        if header and self.instance is not None and header == denied_by(self.instance.key.service):
+        """Take the `DENIED_BY_HEADER` of a response."""
+        if self.instance is not None and header == denied_by(self.instance.key.service):
             self._last_denied = self.number
 
     def grpc_response_began(self) -> None:

@@ -18,7 +18,7 @@ from proxy.http.h1.head import Http1Response
 from proxy.http.h1.parser import Message
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.manager import ConnectionManager
-from proxy.message.local_reply import BAD_REQUEST, DENIED_BY_HEADER, LocalReply
+from proxy.message.local_reply import BAD_REQUEST, DENIAL_MARK, DENIED_BY_HEADER, LocalReply
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Data
 from proxy.router.attempts import REPLAY_BYTES, Attempts
@@ -175,8 +175,10 @@ class RoutedHttp1Connection(Http1Connection):
         if attempts is None:
             return False
         attempts.response_began()
-        if 400 <= head.status < 500:
-            attempts.note_denial(head.headers.first(DENIED_BY_HEADER) or b"")
+        denier = head.headers.first(DENIED_BY_HEADER) if head.status >= 400 else None
+        if denier:
+            attempts.note_denial(denier)
+            head.headers = head.headers.without(DENIAL_MARK)
         return attempts.should_retry_status(head.status, b"", replayable=self._replay is not None)
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:

@@ -18,7 +18,7 @@ from proxy.http.errors import describe_failure
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2Connection
 from proxy.http.h2.errors import StreamError
 from proxy.http.h2.exchange import ReplayBuffer, StreamExchange, Upstream
-from proxy.http.h2.fields import FieldList
+from proxy.http.h2.fields import FieldList, pairs
 from proxy.http.manager import ConnectionManager
 from proxy.message.local_reply import ABORTED, APP, DENIED_BY_HEADER, RESPONSE_INTERRUPTED, LocalReply
 from proxy.router.attempts import REPLAY_BYTES, Attempts
@@ -166,8 +166,10 @@ class RoutedHttp2Connection(Http2Connection):
         attempts = exchange.attempts
         if status >= 200 and attempts is not None:
             grpc_status = message.grpc_status if end else b""
-            if 400 <= status < 500 or grpc_status:
-                attempts.note_denial(message.value(DENIED_BY_HEADER))
+            denier = message.value(DENIED_BY_HEADER) if status >= 400 or grpc_status else b""
+            if denier:
+                attempts.note_denial(denier)
+                message = FieldList([field for field in pairs(message.fields) if field[0] != DENIED_BY_HEADER])
             if attempts.should_retry_status(status, grpc_status, replayable=exchange.can_be_resent):
                 self._release_server(exchange, ErrorCodes.CANCEL)
                 self._continue(exchange, attempts, None)

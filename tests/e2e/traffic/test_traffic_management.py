@@ -371,8 +371,9 @@ async def test_a_denied_call_does_not_count_against_a_subset(mesh: Mesh, protoco
     await server.push(intentions=(limited,) if by_request else ())
     await stage.caller()
     await stage.follow(resolver_backend={"Subsets": SUBSETS, "DefaultSubset": "v2"})
-    ((status, _, _),) = await ask(stage.client, get("/admin"))
+    ((status, head, _),) = await ask(stage.client, get("/admin"))
     assert (status, calls_and_errors(stage)) == (403, {DENIED: (1, 0)})
+    assert b"x-lictor-denied-by" not in head  # a gateway's clients must not learn the service's name
 
 
 @with_mesh

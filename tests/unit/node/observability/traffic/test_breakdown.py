@@ -18,8 +18,8 @@ from node.server.traffic.watched_services import SERVICES_MAX, WatchedServices
 from proxy.clusters.balancer import Balancer
 from proxy.clusters.breakdown import BreakdownCounters
 from proxy.http.counters import HttpCounters
-from proxy.http.outcomes import SUCCESS
-from raftstate.model.proxy.breakdown import BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
+from proxy.http.outcomes import CLIENT_ERROR, ERROR, SUCCESS
+from raftstate.model.proxy.breakdown import BY_SUBSET, DENIED, NAMES_MAX, OTHERS, BreakdownRow
 from raftstate.model.proxy.permissive import PlaintextCaller, PlaintextReport
 from raftstate.model.values.latency import LATENCY_BOUNDS_S, Histogram
 from raftstate.model.values.outcomes import Outcomes
@@ -93,6 +93,16 @@ async def test_rows_are_bounded_and_lose_no_call() -> None:
     for table in (breakdown.instances, breakdown.routes):
         assert [row.name for row in table[NAMES_MAX:]] == [OTHERS]
         assert sum(row.calls_per_second for row in table) == 2000
+
+
+def test_an_error_counts_against_its_subset_even_if_it_is_marked_as_a_denial() -> None:
+    target = Balancer(random.random)
+    target.service = "api"
+    target.subset = "v2"
+    counters = BreakdownCounters()
+    for outcome in (CLIENT_ERROR, ERROR):
+        counters.add(target, "api-1", "", outcome, 30, is_denied=True)
+    assert {row.name: row.outcomes.errors for row in counters.take() if row.by == BY_SUBSET} == {DENIED: 0, "v2": 1}
 
 
 def test_a_rate_covers_idle_reports_but_neither_a_backlog_nor_the_time_before_it_was_watched() -> None:
