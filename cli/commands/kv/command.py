@@ -10,6 +10,7 @@ from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.api.undo_hint import undoable
+from cli.commands.kv.leading_slash import deletes_verbatim, reads_verbatim
 from cli.commands.kv.values import decode_base64
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
@@ -34,15 +35,6 @@ def _format_value(row: KVEntry, args: Args) -> bytes:
     return value.encode() if args.boolean("base64") else base64.b64decode(value)
 
 
-def _is_stored_verbatim(api: Api, key: str, *, is_prefix: bool) -> bool:
-    """Whether a key or prefix is stored with its leading slash, as the HTTP API allows. Otherwise that is dropped."""
-    if not key.startswith("/") or (is_prefix and key == "/"):
-        return False
-    response = api.kv.keys(key, "/", verbatim=True).send(accepted=(403, 404))
-    names = response.json() if response.status == 200 else []
-    return bool(names) if is_prefix else key in names
-
-
 @commands.add(
     "kv get",
     Flag("recurse", "all keys with this prefix", switch=True),
@@ -57,7 +49,7 @@ def _is_stored_verbatim(api: Api, key: str, *, is_prefix: bool) -> bool:
 def get(args: Args) -> None:
     """Print a key's value.
 
-    A leading slash is dropped, unless a key is stored with it.
+    A leading slash is dropped, unless the key is stored only with it.
     """
     key = args.positional[0] if args.positional else ""
     api = Api.of(args)
@@ -66,7 +58,7 @@ def get(args: Args) -> None:
     if args.boolean("keys"):
         _print_names(api, key, args)
         return
-    verbatim = _is_stored_verbatim(api, key, is_prefix=args.boolean("recurse"))
+    verbatim = reads_verbatim(api, key, is_prefix=args.boolean("recurse"))
     response = api.kv.entries(key, recurse=args.boolean("recurse"), verbatim=verbatim).send(accepted=(404,))
     api.report_filtered(response, is_empty=response.status == 404)
     if response.status == 404:
@@ -91,7 +83,7 @@ def get(args: Args) -> None:
 
 
 def _print_names(api: Api, prefix: str, args: Args) -> None:
-    verbatim = _is_stored_verbatim(api, prefix, is_prefix=True)
+    verbatim = reads_verbatim(api, prefix, is_prefix=True)
     names = api.kv.keys(prefix, _separator(args), verbatim=verbatim).rows(allow_404=True)
     if print_if_json(args, names):
         return
@@ -183,14 +175,14 @@ def _reporting(args: Args, api: Api, key: str, *, verbatim: bool = False) -> Abs
 def delete(args: Args) -> None:
     """Delete a key.
 
-    A leading slash is dropped, unless a key is stored with it.
+    A leading slash is dropped, unless the key is stored only with it. If both exist, -modify-index must choose.
     """
     if not args.positional and not args.boolean("recurse"):
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
     key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     api = Api.of(args)
-    verbatim = _is_stored_verbatim(api, key, is_prefix=args.boolean("recurse"))
+    verbatim = deletes_verbatim(api, key, is_prefix=args.boolean("recurse"), index=params.get("cas"))
     with _reporting(args, api, key, verbatim=verbatim):
         with undoable(args, api) as writer:
             require_cas_success(args, writer.kv.delete(key, params, verbatim=verbatim), key, "deleted")

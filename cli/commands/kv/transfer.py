@@ -14,6 +14,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.api.undo_hint import undoable
+from cli.commands.kv.leading_slash import reads_verbatim
 from cli.commands.kv.values import decode_base64
 from cli.errors import CliError, NoAgent, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args
@@ -39,9 +40,10 @@ def export_keys(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON."""
     prefix = args.positional[0] if args.positional else ""
     api = Api.of(args)
+    verbatim = reads_verbatim(api, prefix, is_prefix=True)
     # The response is stored first, so that it can be retried, and a slow reader of the output does not hold it up.
     with tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES_MAX) as body:
-        response = api.kv.entries(prefix, recurse=True).download(body, accepted=(404,))
+        response = api.kv.entries(prefix, recurse=True, verbatim=verbatim).download(body, accepted=(404,))
         has_rows = response.status == 200 and body.tell() > len(b"[]\n")
         api.report_filtered(response, is_empty=not has_rows)
         body.seek(0)

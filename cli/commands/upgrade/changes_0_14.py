@@ -55,5 +55,5 @@ NOTES: tuple[str, ...] = (
     "A command that lictor connect runs is killed if its sidecar dies.",
     "A search of the history ends after 10 s. YAML aliases and the regular expressions of a filter have limits.",
     "kv import writes up to 64 keys at once, so a refused key also stops the others of its transaction.",
-    "kv get and kv delete keep a leading slash if a key is stored with it.",
+    "kv get and kv delete keep a leading slash if a key is stored only with it. With both keys, kv delete refuses.",
 )
