@@ -94,3 +94,17 @@ async def test_the_preview_stays_in_sight_in_a_long_form(empty: Node, page: Page
     await expect(page.get_by_role("button", name="Save")).to_be_in_viewport(ratio=1)
     await click(page, "Save")
     await expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+async def test_two_pages_and_their_taps_leave_connections_for_other_requests(shop: Node, page: Page) -> None:
+    pages = [page, await page.context.new_page()]
+    for tab, service in zip(pages, ("cart", "catalog"), strict=True):
+        async with tab.expect_request(re.compile("wait=")):
+            await tab.goto(f"/ui/services/{service}")
+        await click(tab, "Start tap")
+        await expect(tab.get_by_role("region", name="Live tap")).to_contain_text("Waiting for calls…")
+    assert [await tab.evaluate("document.hidden") for tab in pages] == [False, False]
+    await register(shop, [instance("cart", 2, 77), instance("catalog", 2, 77)])
+    for tab in pages:
+        await expect(tab.get_by_role("link", name=re.compile("-77$"))).to_be_visible(timeout=10_000)
+        await expect(tab.get_by_text("Not connected.")).to_have_count(0)
