@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from node.observability.traffic.decisions import OTHER_SERVICE, Entries, Rules
+from node.observability.traffic.decisions import Entries, Rules
 from node.observability.traffic.egress import EGRESS_KINDS
 from node.observability.traffic.simulate import Evidence, Gap, Prediction
 from raftstate.entries.kinds.mesh import is_mesh_only
@@ -52,11 +52,14 @@ class Proposal:
         after = Rules(_applying_to(services, self.after), default_after, self.entries_after)
         return before, after
 
+    def distinct_services(self) -> set[str]:
+        """Return the services that any rule names, and ``*``, which stands for all others."""
+        with_defaults = (name for kind, name in self.entries_before if kind == "service-defaults")
+        return {WILDCARD, *self._named, *map(_destination, self.before), *with_defaults}
+
     def may_narrow_anywhere(self) -> bool:
         """Whether it could block a call in a datacenter of which nothing is known, not even the default."""
-        services = self.services or {OTHER_SERVICE, *self._named, *map(_destination, self.before)}
-        if self.services is None:
-            services |= {name for kind, name in self.entries_before if kind == "service-defaults"}
+        services = self.services or self.distinct_services()
         for default_allow in (False, True):
             prediction = Prediction(*self.rules(self.services, default_allow, default_allow), Evidence())
             if any(prediction.narrows(Gap(name, "")) for name in services):

@@ -147,7 +147,8 @@ async def _predict(
         return _Result(effects, 0.0)
     before, after = proposal.rules(services, ctx.default_allow, default_allow)
     callers = {row.source_service for row in (*before.intentions, *after.intentions)} - {""}
-    known = await call_evidence(ctx, services, callers) or await evidence_of_older_servers(ctx, services or ())
+    known = await call_evidence(ctx, services, callers)
+    known = known or await evidence_of_older_servers(ctx, services or proposal.distinct_services())
     hidden_paths: set[str] = set()
     evidence = Evidence(
         known.callers | {name: service.instances for name, service in known.services.items()},
