@@ -78,6 +78,8 @@ class RememberedCalls(msgspec.Struct, frozen=True):
     coverage: Coverage | None
     """None if more pages follow."""
     cursor: Cursor | None = None
+    valid_until: float = 0.0
+    """In a file: if the server has run after this Unix time, it has failed to save its calls."""
 
 
 class ReportedCalls(msgspec.Struct, frozen=True):

@@ -10,10 +10,12 @@ import logging
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import Cursor, GetRememberedCalls, RememberedCalls, ReportedCalls
@@ -26,6 +28,8 @@ from proxy.net.jobs import rounds
 log = logging.getLogger("lictor.server")
 
 FILE = "observed-calls.json"
+UNSAVED_SUFFIX = ".unsaved"
+"""That of an empty file, which says that the last save has failed. It usually fits on a full disk."""
 NEWS_DELAY_S = 2.0
 """How soon a new pair or request is saved."""
 SAVED_ROWS_PER_S = 1000
@@ -33,6 +37,8 @@ SAVED_ROWS_PER_S = 1000
 EXCHANGE_INTERVAL_S = 15.0
 REFRESH_INTERVAL_S = 600.0
 """How often the times of known calls are taken from the reports. Until then, readers use the reports themselves."""
+SAVE_INTERVAL_S_MAX = 3 * REFRESH_INTERVAL_S
+"""A running server saves even the largest record within this time."""
 
 Server = tuple[str, str]
 """A name and an address."""
@@ -49,8 +55,14 @@ class _Report(NamedTuple):
 class CallRecord:
     """One server's record of calls. Without a ``path``, it is not saved."""
 
-    def __init__(self, path: Path | None, servers: Callable[[], Iterable[Server]], fetch: FetchPage) -> None:
-        """``servers`` returns the other servers. ``fetch`` returns None if one does not respond."""
+    def __init__(
+        self, path: Path | None, servers: Callable[[], Iterable[Server]], fetch: FetchPage, last_run: float = 0.0
+    ) -> None:
+        """``servers`` returns the other servers. ``fetch`` returns None if one does not respond.
+
+        ``last_run``: a Unix time at which this server's previous process was running, in any release.
+        """
+        self._last_run = last_run
         self._path = path
         self._servers = servers
         self._fetch = fetch
@@ -161,7 +173,7 @@ class CallRecord:
         """Save the record soon after it has changed. Runs forever."""
         await self.load()
         for _ in rounds():
-            await self._save()
+            await self._save(SAVE_INTERVAL_S_MAX)
             await asyncio.sleep(self.memory.rows / SAVED_ROWS_PER_S)
             await self._news.wait()
             await asyncio.sleep(NEWS_DELAY_S)
@@ -170,7 +182,7 @@ class CallRecord:
         """Save all that is known."""
         if self._is_loaded:
             await self.add_reports()
-            await self._save()
+            await self._save(0.0)
 
     async def load(self) -> None:
         """Read the file, once. Without it, predictions report that calls are lost."""
@@ -178,7 +190,7 @@ class CallRecord:
             if self._is_loaded or self._path is None:
                 return
             try:
-                saved = await asyncio.to_thread(read_json_file, self._path, RememberedCalls)
+                saved = await asyncio.to_thread(_read, self._path, self._last_run)
             except (Unreadable, OSError) as error:
                 log.warning("server: the observed calls are lost: %s", error)
                 saved = None
@@ -186,12 +198,31 @@ class CallRecord:
                 self.memory.merge(saved, time.time())
             self._is_loaded = True
 
-    async def _save(self) -> None:
+    async def _save(self, valid_s: float) -> None:
         self._news.clear()
         self.memory.has_news = False
         if self._path is None:
             return
+        record = replace(self.memory.everything(), valid_until=time.time() + valid_s)
+        await asyncio.to_thread(_write, self._path, msgspec.json.encode(record))
+
+
+def _read(path: Path, last_run: float) -> RememberedCalls | None:
+    """Return the saved record. After a rollback or a failed save, its calls count, but it covers no period."""
+    saved = read_json_file(path, RememberedCalls)
+    if saved is not None and (last_run > saved.valid_until or path.with_suffix(UNSAVED_SUFFIX).exists()):
+        log.warning("server: %s lacks the last calls, because the server has run without saving them", path)
+        return replace(saved, coverage=None)
+    return saved
+
+
+def _write(path: Path, data: bytes) -> None:
+    marker = path.with_suffix(UNSAVED_SUFFIX)
+    with suppress(OSError):
         try:
-            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(self.memory.everything()))
+            write_private(path, data)
         except Unwritable as error:
             log.debug("server: cannot save the observed calls: %s", error)
+            marker.touch(0o600)
+        else:
+            marker.unlink(missing_ok=True)

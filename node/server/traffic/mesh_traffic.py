@@ -128,6 +128,7 @@ class MeshTraffic:
         why_stuck: Callable[[str], str] = lambda node: "",
         store: Callable[[], Store] = lambda: StateMachine().store,
         calls_file: Path | None = None,
+        last_run: float = 0.0,
     ) -> None:
         """``call_server`` runs an RPC on another server, given its name, its address, the request and a timeout.
 
@@ -140,7 +141,10 @@ class MeshTraffic:
         self._why_stuck = why_stuck
         self._store = store
         self.calls = CallRecord(
-            calls_file, self._other_servers, lambda server, rpc: self._query_server(*server, rpc, RememberedCalls)
+            calls_file,
+            self._other_servers,
+            lambda server, rpc: self._query_server(*server, rpc, RememberedCalls),
+            last_run,
         )
         self._reports: dict[str, _LastReport] = {}
         self._gathered: dict[str, _LastReport] = {}

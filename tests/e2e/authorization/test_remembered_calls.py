@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cli.commands.intentions import prediction
-from node.server.traffic import call_record
+from node.api.http.endpoints import simulation
+from node.host.files import Unwritable
+from node.server.membership import trusted_time
+from node.server.traffic import call_evidence, call_record
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
 from raftstate.model.proxy.transparent import EgressCounts
 from tests.support.datacenters.status import lictor
@@ -102,6 +107,42 @@ async def test_calls_outlast_their_host_and_the_servers_until_every_file_is_lost
     assert [row[0] for row in await predict(dc, ConfigEntries=[MESH_ONLY])] == ["depends"]
     assert await predict(dc, rule("web")) == [], "widening needs no evidence"
     assert await predict(dc, rule("web", "/a"), SinceSeconds=0.001) == []
+
+
+@pytest.mark.parametrize("cause", ["restart", "rollback", "full disk"])
+async def test_calls_are_lost_if_a_server_has_run_without_saving_them(
+    dc: Datacenter, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    def fail(path: Path, data: bytes) -> None:
+        raise Unwritable(path, OSError(errno.ENOSPC, "No space left on device"))
+
+    created_at = time.time()  # otherwise it is known only to a second
+    monkeypatch.setattr(call_evidence, "cluster_created_at", lambda store: created_at)
+    count(dc, "server-1", "web")
+    await until_cut(dc, "web")
+    await dc.stop()
+    (server,) = dc.config.servers()
+    if cause == "rollback":  # the previous release saves only the time
+        (server.data_dir / trusted_time.FILE).write_text(str(time.time()))
+    elif cause == "full disk":
+        with monkeypatch.context() as patch:
+            patch.setattr(call_record, "write_private", fail)
+            await dc.start()
+            await dc.stop()
+    await dc.start()
+    assert ("cut", "web") in [row[:2] for row in await predict(dc, rule("web", action="deny"))]
+    effects = await predict(dc, rule("cart", action="deny"))
+    assert [row[0] for row in effects] == ([] if cause == "restart" else ["depends"])
+
+
+async def test_older_servers_without_any_call_give_no_all_clear(
+    dc: Datacenter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(simulation, "call_evidence", AsyncMock(return_value=None))
+    await dc.put("/v1/batch", [{"Intention": rule("*", destination="*")}])
+    ((effect, _, reason),) = await predict(dc, rule("*", action="deny", destination="*"))
+    assert (effect, "older release" in reason) == ("depends", True)
+    assert await predict(dc, rule("web", destination="*")) == []
 
 
 async def test_a_team_passes_unless_a_hidden_service_may_be_cut(dc: Datacenter) -> None:
