@@ -302,7 +302,7 @@ FAULTS: dict[str, tuple[Any, str, Callable[[Any], Any]]] = {
     ),
     "instances of the caller are ignored": (
         decisions.Decisions,
-        "_callers",
+        "callers",
         lambda _: lambda self, name: [Identity(name)],
     ),
     "only one port counts": (decisions.Decisions, "_endpoints", lambda real: lambda *args: real(*args)[:1]),
