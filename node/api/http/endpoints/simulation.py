@@ -174,7 +174,8 @@ async def _predict(
     doubts = prediction.doubts(viewer.gaps(known, since, now))
     visible = {name: item for name, item in known.services.items() if viewer.sees_service(name)}
     lost = max((item.known_since for item in visible.values()), default=0.0)
-    return _Result([*found, *viewer.anonymized(doubts), *effects], min(lost, now) if lost > since else 0.0)
+    distinct = list(dict.fromkeys((*found, *viewer.anonymized(doubts), *effects)))
+    return _Result(distinct, min(lost, now) if lost > since else 0.0)
 
 
 async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list[RememberedPair]:
