@@ -114,9 +114,14 @@ def _field_paths() -> set[str]:
 
 
 @cache
-def _source() -> str:
+def _modules() -> list[str]:
     packages = ("cli", "node", "proxy", "raftstate", "benchmarks", "packaging/plugins")
-    return "\n".join(path.read_text() for package in packages for path in (ROOT / package).rglob("*.py"))
+    return [path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")]
+
+
+@cache
+def _source() -> str:
+    return "\n".join(_modules())
 
 
 @cache
@@ -127,7 +132,8 @@ def _code_names() -> set[str]:
 @cache
 def _public_names() -> set[str]:
     """Return the keys, the words in the source's strings, and the names that users can see of its classes' fields."""
-    strings = re.findall(r'""".*?"""|"[^"\n]*"', _source(), re.DOTALL)
+    # Each module is searched alone, so that quotes within a pattern cannot hide the strings of other modules.
+    strings = [text for module in _modules() for text in re.findall(r'""".*?"""|"[^"\n]*"', module, re.DOTALL)]
     declared = set(re.findall(r"^    (\w+): ", _source(), re.MULTILINE))
     names = {*re.findall(r"\w+", " ".join([*strings, *AGENT_KEYS])), *declared}
     names |= {path.stem for path in (ROOT / "benchmarks").glob("*.py")} | set(map(_folded, declared))

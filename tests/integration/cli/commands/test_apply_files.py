@@ -13,7 +13,7 @@ from cli.api.client import Api
 from cli.commands.apply.command import require_safe_order
 from cli.commands.apply.formats import read_documents, write_document
 from cli.commands.apply.state import keys, without_pasted_keys
-from cli.errors import CliError, UsageError
+from cli.errors import UsageError, UserFacingError
 from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
 from node.api.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
@@ -272,7 +272,7 @@ def test_a_first_large_plan_opens_its_gateways_after_their_intentions() -> None:
 def test_a_plan_that_has_no_safe_order_is_refused() -> None:
     route = Change(None, Row("http-route", "shop", {"Services": ["b"]}))
     changes = [route, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
-    with pytest.raises(CliError, match="Nothing was written"):
+    with pytest.raises(UserFacingError, match="Nothing was written"):
         require_safe_order(changes)
 
 
