@@ -177,6 +177,8 @@ def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, prune
     since = time_text(learned.since)
     if denied := [name for name, pair in pairs.items() if pair["LastRefusal"] >= since and name not in fields]:
         yield f"denied calls are excluded: {name_list(denied)}."
+    for name, reason in learned.left_out():
+        yield f"some requests of {name} are left out: {reason}."
     whole = (name for name in pairs if fields.get(name, {}).get("Action") == "allow")
     if unknown := {name: last for name in whole if (last := last_unknown_request(pairs[name], learned.since))}:
         yield (

@@ -15,7 +15,7 @@ from cli.commands.apply.entry_jwt import entry_jwts
 from cli.commands.intentions.prediction import OLDER_AGENT, simulation_of
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
-from node.observability.traffic.learn import learned_intentions, unused_permissions
+from node.observability.traffic.learn import learned_intentions, left_out, unused_permissions
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.model.values.predictions import CALLS_SINCE_HEADER
 
@@ -64,9 +64,17 @@ class SafePlan:
             if not doubts or not (_is_for(set(doubts), row) or _destination(row) == WILDCARD):
                 yield row, [row.fields["Permissions"][position] for position in positions]
 
+    def left_out(self) -> Iterator[tuple[str, str]]:
+        """Yield each pair with audited calls that are not learned, and why. Those to `kept` services are omitted."""
+        explained = {*self.kept, *self._seen.get("Uncounted", ())}
+        pairs = [pair for pair in self._seen["Pairs"] if explained.isdisjoint((pair["Destination"], WILDCARD))]
+        return left_out({"Pairs": pairs}, self._intentions(), self.since)
+
+    def _intentions(self) -> list[Intention]:
+        return learned_intentions(self._seen, self._current, self.since, self.kept.keys())
+
     def _learned(self) -> list[Row]:
-        learned = learned_intentions(self._seen, self._current, self.since, self.kept.keys())
-        return [intention_from_api(msgspec.to_builtins(item)) for item in learned]
+        return [intention_from_api(msgspec.to_builtins(item)) for item in self._intentions()]
 
     @cached_property
     def _is_older_agent(self) -> bool:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.recent_calls import is_recent, recent_requests
-from node.observability.traffic.request_rules import Rule, reduced, rule_of
+from node.observability.traffic.request_rules import EVERY_REQUEST, Rule, may_allow, reduced, rule_of
 from proxy.authz import Decision, check_permission
 from raftstate.entries.http_validation import METHODS
 from raftstate.model.proxy.path_patterns import allowing_regex, is_pattern
@@ -68,9 +68,8 @@ def learned_intentions(
         is_doubtful = _covers(destination, doubtful)
         if is_doubtful and current_intention is not None and not _denies(current_intention):
             continue  # a new intention would take precedence over the one that is kept
-        permissions = (
-            () if is_doubtful else _merged(current_intention.permissions if current_intention else (), pair, since)
-        )
+        current_permissions = current_intention.permissions if current_intention else ()
+        permissions = () if is_doubtful else _merged(current_permissions, pair, since, is_own=existing is not None)
         inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
         intentions[key] = Intention(
             source,
@@ -113,17 +112,30 @@ def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | 
     return {service: jwts.pop() for service, jwts in required.items() if len(jwts) == 1}
 
 
-def _merged(current: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return the permissions of a learned intention. ``current`` are the permissions that currently apply.
+def _merged(
+    current: tuple[Permission, ...], pair: Mapping[str, Any], since: float, *, is_own: bool
+) -> tuple[Permission, ...]:
+    """Return the permissions of a learned intention. ``current`` apply now, and may be those of a wildcard.
 
-    They are replaced only if all of them are plain allows and every request is known. Otherwise they are kept, ahead
-    of the learned ones.
+    If all of them are plain allows and every request is known, only the patterns in use are kept. Otherwise all are
+    kept, ahead of the learned ones.
     """
-    learned = _permissions(pair, since)
-    if not current or (learned and all(item.action == ALLOW and item.jwt is None for item in current)):
-        return learned
-    added = [item for item in learned if item not in current] if pair["LastAudited"] >= time_text(since) else []
-    return (*current, *added)[:PERMISSIONS_MAX]
+    requests = recent_requests(pair, since)
+    named = list(filter(_can_be_allowed, requests))
+    if named and len(named) == len(requests) and all(item.action == ALLOW and item.jwt is None for item in current):
+        patterns = [item for item in current if item.http.path_regex or (is_own and not item.http.path_exact)]
+        used = _possibly_used(_rule_of(patterns), named)
+        learned = _extended([patterns[position] for position in sorted(used)], named)
+        if len(learned) <= PERMISSIONS_MAX:
+            return learned
+    if not current or pair["LastAudited"] < time_text(since):
+        return current
+    return _extended(current, named)[:PERMISSIONS_MAX]
+
+
+def _rule_of(permissions: Iterable[Permission]) -> Rule:
+    row = Intention(WILDCARD, WILDCARD, permissions=tuple(permissions))
+    return rule_of(Decision(bool(row.permissions), row, "", row.permissions))
 
 
 def _covers(destination: str, services: Set[str]) -> bool:
@@ -135,17 +147,22 @@ def _denies(intention: Intention) -> bool:
     return intention.action == DENY and not intention.permissions
 
 
-def _permissions(pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return permissions that match the observed requests, or none if some requests are unknown."""
+def _extended(kept: Sequence[Permission], requests: Iterable[Mapping[str, Any]]) -> tuple[Permission, ...]:
+    """Add permissions for the requests that the ``kept`` ones do not allow. The result may have too many."""
+    rule = _rule_of(kept)
     methods: dict[HTTPMatch, set[str]] = {}
-    for request in sorted(recent_requests(pair, since), key=_path_of):
-        if not _can_be_allowed(request):
-            return ()
-        methods.setdefault(_match_of(_path_of(request)), set()).add(request["Method"])
+    for request in sorted(requests, key=_path_of):
+        if not _always_allows(reduced(rule, request["Method"], _path_of(request))):
+            methods.setdefault(_match_of(_path_of(request)), set()).add(request["Method"])
     matches = [replace(match, methods=tuple(sorted(used))) for match, used in methods.items()]
-    if len(matches) > PERMISSIONS_MAX:
+    if len(kept) + len(matches) > PERMISSIONS_MAX:
         matches = list(_joined(matches))
-    return tuple(Permission(ALLOW, match) for match in matches) if len(matches) <= PERMISSIONS_MAX else ()
+    added = (Permission(ALLOW, match) for match in matches)
+    return (*kept, *(item for item in added if item not in kept))
+
+
+def _always_allows(rule: Rule) -> bool:
+    return all(item.allows and not item.jwts for item in rule) and any(item.http == EVERY_REQUEST for item in rule)
 
 
 def _path_of(request: Mapping[str, Any]) -> str:
@@ -190,6 +207,40 @@ def last_unknown_request(pair: Mapping[str, Any], since: float) -> str:
     if not any(map(_can_be_allowed, requests)):
         return ""
     return max((str(request["LastSeen"]) for request in requests if not _can_be_allowed(request)), default="")
+
+
+def left_out(seen: Mapping[str, Any], rows: Iterable[Intention], since: float) -> Iterator[tuple[str, str]]:
+    """Yield each pair with audited calls that the learned ``rows`` may still deny, and why."""
+    learned = {intention_key(row): row for row in map(as_written, rows)}
+    for pair in _merge_datacenters(seen["Pairs"]):
+        caller = Identity.named(pair["Source"])
+        row = _matching_intention(learned, peer_reference(caller.peer, ""), caller.service, pair["Destination"])
+        if row is not None and pair["LastAudited"] >= time_text(since):
+            name = f"{pair['Source']} => {pair['Destination']}"
+            yield from ((name, reason) for reason in _omissions(row, recent_requests(pair, since)))
+
+
+def _omissions(row: Intention, requests: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    if _denies(row):
+        yield "an intention denies them, and is kept"
+    elif row.ports:
+        yield "its intention has ports, and calls are not recorded by port"
+    elif row.permissions:
+        if not requests or not all(map(_path_of, requests)):
+            yield (
+                "their paths are not recorded, because they are too long, are like /a%2Fb, or were not recorded as "
+                "HTTP. Correct the caller, allow the whole service, or skip them with -since"
+            )
+        rule = _rule_of(row.permissions)
+        by_reason: dict[str, list[str]] = {}
+        for request in filter(_path_of, requests):
+            rest = reduced(rule, request["Method"], _path_of(request))
+            if not may_allow(rest):
+                reason = "the intention has no room for" if _can_be_allowed(request) else "no permission can name"
+                texts = by_reason.setdefault("a permission denies" if rest else reason, [])
+                texts.append(f"{request['Method']} {_path_of(request)}")
+        for reason, (first, *others) in by_reason.items():
+            yield f"{reason} {first}" + (f" and {len(others)} more" if others else "")
 
 
 def unused_permissions(

@@ -235,7 +235,7 @@ class Prediction:
         if pair["LastAudited"] > max(written, time_text(self._evidence.since)):
             return (
                 f"audit mode has allowed calls that the intentions deny, last at {pair['LastAudited']}: "
-                "see them with lictor top, and allow them first"
+                "lictor intentions learn -apply allows them, or says why it cannot"
             )
         if request.last_seen < written:
             return "its last call is older than its intention: stay in audit mode, or use a shorter -since"

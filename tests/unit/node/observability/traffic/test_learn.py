@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.observability.traffic.learn import learned_intentions, unused_permissions
+from node.observability.traffic.learn import learned_intentions, left_out, unused_permissions
 from node.observability.traffic.merge import time_text
 from proxy.authz import Request, compile_policy
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
@@ -153,3 +153,51 @@ def test_a_permission_is_unused_only_if_every_request_is_known() -> None:
     known = folded("web", "/orders/{n}", "/users/{any}")
     assert list(unused_permissions(seen(known), [row], HOUR_AGO)) == [(row, [1, 2])]
     assert list(unused_permissions(seen(known, pair("cart", "api")), [row], HOUR_AGO)) == []
+
+
+def allowing(path: str = "", **match: Any) -> Permission:
+    return Permission("allow", HTTPMatch(path, methods=("GET",), **match))
+
+
+def audited(*paths: str) -> dict[str, Any]:
+    return pair("web", "api", *(("GET" if path else "", path) for path in paths), LastAudited=time_text(NOW))
+
+
+@pytest.mark.parametrize(
+    ("source", "pattern"),
+    [
+        ("web", allowing(path_regex="/users/[^/]+/profile")),
+        ("web", allowing(path_regex="/users/(\\w+)/profile")),
+        ("web", allowing(path_prefix="/users/")),
+        ("*", allowing(path_regex="/users/[^/]+/profile")),
+    ],
+)
+def test_a_pattern_in_use_is_not_replaced_by_its_values(source: str, pattern: Permission) -> None:
+    calls = seen(audited("/users/ann/profile", "/users/bob/profile", "/new"))
+    (learned,) = learned_intentions(calls, [Intention(source, "api", permissions=(pattern,))], HOUR_AGO)
+    assert learned.permissions == (pattern, allowing("/new"))
+    assert learned_intentions(calls, [learned], HOUR_AGO) == [learned]
+
+
+@pytest.mark.parametrize("odd", ["", "/projects/a%2Fb"])
+def test_a_request_without_a_name_does_not_stop_learning(odd: str) -> None:
+    calls = seen(audited(odd, "/new"))
+    (learned,) = learned_intentions(calls, [Intention("web", "api", permissions=(allowing("/old"),))], HOUR_AGO)
+    assert learned.permissions == (allowing("/old"), allowing("/new"))
+    ((name, reason),) = left_out(calls, [learned], HOUR_AGO)
+    assert (name, (odd or "not recorded") in reason, "/new" in reason) == ("web => api", True, False)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"action": "deny"}, "denies"),
+        ({"action": "allow", "ports": ("admin",)}, "ports"),
+        ({"permissions": (Permission("deny", HTTPMatch("/new")),)}, "a permission denies GET /new"),
+        ({"permissions": tuple(allowing(f"/{n}") for n in range(PERMISSIONS_MAX))}, "no room for GET /new"),
+    ],
+)
+def test_each_omission_has_a_reason(fields: dict[str, Any], expected: str) -> None:
+    calls = seen(audited("", "/new"))
+    learned = learned_intentions(calls, [Intention("web", "api", **fields)], HOUR_AGO)
+    assert any(expected in reason for _, reason in left_out(calls, learned, HOUR_AGO))
