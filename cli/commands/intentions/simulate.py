@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Literal
 
 from cli.api.client import API_FLAGS, Api
+from cli.commands.intentions.judged import JUDGED_FIELDS, unjudged
 from cli.commands.intentions.prediction import (
     OLDER_AGENT,
     REMEMBERED_S,
@@ -44,7 +45,7 @@ def simulate(args: Args) -> int:
     """Show which observed calls a change to the intentions would block or allow.
 
     What cannot be judged has the effect depends, with the reason and a remedy. The files have the same format as for
-    lictor apply. Their entries count too, if they end audit mode or affect the connections that leave the mesh.
+    lictor apply. Their entries count too, such as routers and protocols. A note names what is not judged.
     """
     default = args.text("default")
     if default not in ("", "allow", "deny"):
@@ -53,7 +54,7 @@ def simulate(args: Args) -> int:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     period_s = period_of(args)
     api = Api.of(args)
-    changes = _planned_changes(args, api)
+    changes, ignored = _planned_changes(args, api)
     await_reports(api)
     response = api.mesh.simulate({**simulation_of(changes, period_s), **_entries(args, changes), "Default": default})
     effects = response.json()
@@ -67,6 +68,8 @@ def simulate(args: Args) -> int:
         note(f"Warning: {OLDER_AGENT}.")
     elif known_since != ALL_CALLS:
         note(f"Note: calls before {known_since} are lost, and are not included.")
+    if ignored:
+        note(f"Note: these parts of the files are not judged: {'; '.join(ignored)}.")
     if period_s > REMEMBERED_S:
         note("Note: calls are remembered for only 7 days.")
     if args.boolean("json"):
@@ -81,8 +84,8 @@ def simulate(args: Args) -> int:
     return EXIT_MAY_BLOCK if may_block and args.boolean("detailed-exitcode") else 0
 
 
-def _planned_changes(args: Args, api: Api) -> list[Change]:
-    """Return what ``lictor apply`` would change, of the kinds that decide about calls."""
+def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:
+    """Return what ``lictor apply`` would change of the kinds that decide about calls, and what is not judged."""
     import dataclasses
 
     from cli.commands.apply.command import read_desired_state
@@ -90,17 +93,21 @@ def _planned_changes(args: Args, api: Api) -> list[Change]:
     from cli.commands.apply.spellings import replaced_spellings
     from cli.commands.apply.state import current_rows
     from node.api.desired_state.rows import INTENTION
-    from node.observability.traffic.egress import EGRESS_KINDS
+    from raftstate.entries import INTENTIONS, stored_kinds
 
     prune = args.boolean("prune")
     files = read_desired_state(args.positional, api, prune=prune)
-    kinds = files.kinds & {INTENTION, "proxy-defaults", *EGRESS_KINDS}
-    if args.positional and not kinds:
-        raise UsageError(f"{', '.join(args.positional)} has no intentions")
+    judged_kinds = {INTENTION, INTENTIONS, *JUDGED_FIELDS}
+    if args.positional and not files.kinds & judged_kinds:
+        raise UsageError(f"{', '.join(args.positional)} has no intentions, and no entry that a prediction covers")
+    kinds = files.kinds & {INTENTION, *stored_kinds()}
     desired = dataclasses.replace(files, rows=[row for row in files.rows if row.kind in kinds], kinds=kinds)
     stored = current_rows(api, desired, prune=prune)
     changes = plan_with_entry_jwts(api, desired, stored, prune=prune)
-    return [*changes, *replaced_spellings(api, desired, stored, changes)]
+    changes += replaced_spellings(api, desired, stored, list(changes))
+    of_entries = (change for change in changes if change.row.kind not in (INTENTION, INTENTIONS))
+    ignored = unjudged(of_entries, (row for row in files.rows if row.kind not in kinds))
+    return [change for change in changes if change.row.kind in judged_kinds], ignored
 
 
 def _entries(args: Args, changes: list[Change]) -> dict[str, Any]:

@@ -61,7 +61,7 @@ def reduced(rule: Rule, method: str, path: str, normalization: RequestNormalizat
     """Return what is left to decide about the requests with a method, and a recorded path or pattern."""
     request = Request(method, path)
     request.normalization = normalization
-    if not is_pattern(path) and request.ambiguity and _is_by_path(rule):
+    if not is_pattern(path) and request.ambiguity and is_by_path(rule):
         return ()
     paths = exact_regex(path) if is_pattern(path) else ""
     clauses = []
@@ -150,7 +150,7 @@ def keeps_allowing(old: Rule, new: Rule, *, is_reduced: bool) -> bool:
 
     Unless both are `reduced`, matching on paths is itself a restriction: it rejects those like ``/a%2Fb``.
     """
-    if not is_reduced and _is_by_path(new) and not _is_by_path(old) and may_allow(old):
+    if not is_reduced and is_by_path(new) and not is_by_path(old) and may_allow(old):
         return False
     for clause, earlier in reachable_allows(old):
         methods: list[tuple[str, ...]] = [(method,) for method in clause.http.methods] or [()]
@@ -236,5 +236,6 @@ def _has_path(http: HTTPMatch) -> bool:
     return bool(http.path_exact or http.path_prefix or http.path_regex)
 
 
-def _is_by_path(rule: Rule) -> bool:
+def is_by_path(rule: Rule) -> bool:
+    """Whether any clause matches on the path."""
     return any(matches_on_path(clause.http) for clause in rule)

@@ -19,6 +19,7 @@ from node.api.http.reads.call_evidence import (
     gaps_of,
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
+from node.api.http.reads.entry_effects import entry_change, entry_effects
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
@@ -31,6 +32,7 @@ from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvide
 from node.backend.selection.gateways import entries_of
 from node.config.input.config_entries import stored_entry
 from node.observability.traffic.egress import egress_effects, narrow_callers
+from node.observability.traffic.entry_changes import EntryChange
 from node.observability.traffic.ledger import KEEP_S
 from node.observability.traffic.merge import seen_pair, time_text, with_remembered_egress
 from node.observability.traffic.proposal import Proposal
@@ -64,7 +66,7 @@ class SimulateBody(Wire, frozen=True):
     default: str = ""
     """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
     config_entries: tuple[dict[str, Any], ...] = ()
-    """Entries to create or replace. They may end audit mode, or affect the connections that leave the mesh."""
+    """Entries to create or replace. They may end audit mode, reroute calls, or affect those that leave the mesh."""
     delete_config_entries: tuple[EntryName, ...] = ()
     resolve: bool = False
     """Predict a write to ``connect/intentions``, and not a batch: a name may be an instance's ID, and an omitted
@@ -94,10 +96,12 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
     proposal = await _proposal_of(ctx, body)
     default_allow = body.default == ALLOW if body.default else ctx.default_allow
-    result = await _predict(ctx, ctx, body, proposal, default_allow)
-    if proposal.services != frozenset() or proposal.changes_egress:
+    entries = await entry_change(proposal, ctx.datacenter)
+    result = await _predict(ctx, ctx, body, proposal, default_allow, entries)
+    if proposal.services != frozenset() or proposal.changes_egress or entries.matters:
         shared = await read_shared(ctx, lambda other: _predict(other, ctx, body, proposal, other.default_allow))
-        unchecked = shared.unchecked if shared.unchecked and proposal.may_narrow_anywhere() else {}
+        may_narrow = shared.unchecked and (entries.matters or proposal.may_narrow_anywhere())
+        unchecked = shared.unchecked if may_narrow else {}
         if shared.results or unchecked:
             result = _combined({ctx.datacenter: result} | shared.results, unchecked)
     headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
@@ -129,7 +133,12 @@ async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
 
 
 async def _predict(
-    ctx: Context, origin: Context, body: SimulateBody, proposal: Proposal, default_allow: bool
+    ctx: Context,
+    origin: Context,
+    body: SimulateBody,
+    proposal: Proposal,
+    default_allow: bool,
+    entries: EntryChange | None = None,
 ) -> _Result:
     """Return the effects in one datacenter, whose default is ``default_allow`` afterwards.
 
@@ -142,6 +151,10 @@ async def _predict(
     if (complete := await with_hidden_rules(origin, proposal)) is not None:
         rules = complete.rules(None, ctx.default_allow, default_allow)
         effects += await wildcard_effects(viewer, WildcardChange(*rules, ignores_audit=body.ignore_audit), since)
+    entries = entries or await entry_change(proposal, ctx.datacenter)
+    if entries.matters:
+        rules = proposal.rules(None, ctx.default_allow, default_allow)
+        effects += await entry_effects(viewer, entries, rules, since, ignores_audit=body.ignore_audit)
     services = proposal.services if default_allow == ctx.default_allow else None
     if services is not None and not services:
         return _Result(effects, 0.0)

@@ -1,0 +1,191 @@
+"""Decides whether changed configuration entries may make intentions deny an observed call. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from node.observability.traffic.decisions import Decisions, Entries, Rules
+from node.observability.traffic.egress import CHAIN_KINDS
+from node.observability.traffic.request_rules import ALLOW_ALL, Rule, is_by_path, keeps_allowing, may_allow, reduced
+from node.observability.traffic.rerouting import Arrival, new_arrivals, plan_of
+from node.observability.traffic.simulate import Evidence
+from raftstate.entries.compiler import plain_plan
+from raftstate.entries.kinds.mesh import normalization_of
+from raftstate.entries.kinds.service_defaults import port_protocols
+from raftstate.entries.schema import BadEntry
+from raftstate.model.proxy.normalization import RequestNormalization
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan
+from raftstate.model.proxy.protocol import declared_protocol
+from raftstate.model.rows.intention import AUDIT
+from raftstate.model.values.clusters import describe_service, peer_of
+from raftstate.model.values.identity import Identity
+from raftstate.model.values.name_case import name_key
+
+JWT_PROVIDER = "jwt-provider"
+_HTTP2 = ("http2", "grpc")
+_TOKEN_CHECKS = ("JSONWebKeySet", "Issuer", "Locations")
+
+
+class EntryChange:
+    """What differs between two sets of entries, as far as it concerns intentions."""
+
+    def __init__(self, before: Entries, after: Entries, datacenter: str) -> None:
+        self._before = before
+        self._after = after
+        self._datacenter = datacenter
+        keys = () if before is after else {*before, *after}
+        self._changed = {key for key in keys if before.get(key) != after.get(key)}
+        self.providers = {
+            name
+            for kind, name in self._changed
+            if kind == JWT_PROVIDER and _may_reject_more(before.get((kind, name)), after.get((kind, name)))
+        }
+        old, new = (
+            normalization_of(side.get(("mesh", "mesh"))) or RequestNormalization() for side in (before, after)
+        )
+        self.normalizes_paths = replace(old, underscores="") != replace(new, underscores="")
+        self.normalizes_headers = old.underscores != new.underscores
+        reroutes = any(kind in CHAIN_KINDS for kind, _ in self._changed)
+        self.routed = sorted({name for kind, name in keys if kind in CHAIN_KINDS}) if reroutes else []
+        """The services that `compare_plans` must be called for."""
+        self.plans: dict[str, list[tuple[Plan, Plan | str]]] = {}
+        """By the key of a service: the changed plans that lead to it, each with its successor or an error."""
+        self.new_targets: set[str] = set()
+
+    @property
+    def matters(self) -> bool:
+        """Whether any call may be affected."""
+        defaults = (name for kind, name in self._changed if kind in ("service-defaults", "proxy-defaults"))
+        is_normalized = self.normalizes_paths or self.normalizes_headers
+        return bool(self.plans or self.providers or is_normalized or any(map(self.protocols, defaults)))
+
+    def compare_plans(self, service: str) -> None:
+        """Add a service to `plans` if its calls are routed differently."""
+        old, new = (self._plan(service, side) for side in (self._before, self._after))
+        if old == new and not any((kind, service) in self._changed for kind in CHAIN_KINDS):
+            return
+        if isinstance(old, str):
+            old = plain_plan(service, self._datacenter, "")
+        for key in {name_key(item.service) for item in old.targets.values() if not peer_of(item.cluster)}:
+            self.plans.setdefault(key, []).append((old, new))
+        self.new_targets.update(() if isinstance(new, str) else (item.service for item in new.targets.values()))
+
+    def _plan(self, service: str, entries: Entries) -> Plan | str:
+        try:
+            return plan_of(service, entries, self._datacenter)
+        except BadEntry as error:
+            return str(error)
+
+    def protocols(self, service: str) -> list[tuple[str, str]]:
+        """Return the old and the new protocol of a service and of each of its ports, where these differ."""
+        sides = self._before, self._after
+        old, new = (declared_protocol(side, service) for side in sides)
+        old_ports, new_ports = (dict(port_protocols(side.get(("service-defaults", service)))) for side in sides)
+        found = [(old_ports.get(port, old), new_ports.get(port, new)) for port in ("", *old_ports, *new_ports)]
+        return [(old, new) for old, new in found if old != new]
+
+
+def _may_reject_more(old: Mapping[str, Any] | None, new: Mapping[str, Any] | None) -> bool:
+    """Whether a JWT provider may reject a token that it accepted. One that the token cannot read is None."""
+    if old is None or new is None or any(old.get(field) != new.get(field) for field in _TOKEN_CHECKS):
+        return True
+    old_audiences, new_audiences = (set(side.get("Audiences") or ()) for side in (old, new))
+    if new_audiences and not (old_audiences and old_audiences <= new_audiences):
+        return True
+    old_skew, new_skew = (side.get("ClockSkewSeconds") or 0 for side in (old, new))
+    return old_skew != new_skew and not 0 < old_skew < new_skew
+
+
+class EntryDoubts:
+    """Each reason includes its remedy. ``sees``: whether the token can read a service and its intentions."""
+
+    def __init__(
+        self, change: EntryChange, before: Rules, after: Rules, evidence: Evidence, sees: Callable[[str], bool]
+    ) -> None:
+        self._change = change
+        self._before = before
+        self._after = after
+        self._evidence = evidence
+        self._sees = sees
+        self._decisions = Decisions(before, after, evidence.instances)
+
+    def sources_of(self, service: str) -> Iterable[str]:
+        """Return a caller for each way in which the change may treat the callers of a service."""
+        services = (service, *(self._change.new_targets if name_key(service) in self._change.plans else ()))
+        return sorted({source for name in services for source in self._decisions.sources_of(name)})
+
+    def of_pair(self, source: str, service: str, spoken: str = "") -> Iterator[str]:
+        """Yield why a pair's requests may be evaluated differently. ``spoken``: the protocol of its calls."""
+        change = self._change
+        instances = self._evidence.instances.get(service)
+        protocols = [] if instances and all(item.protocol for item in instances) else change.protocols(service)
+        for old, new in protocols:
+            if new == "http" and (old or spoken) in _HTTP2:
+                yield f"its protocol changes from {old or spoken} to http, which cannot carry gRPC: keep the protocol"
+        is_affected = protocols or change.providers or change.normalizes_paths or change.normalizes_headers
+        if not is_affected or self._audits(self._after, source, service):
+            return
+        for _, side in self._decisions.between(source, service):
+            if side.decision.permissions and may_allow(side.rule):
+                remedy = f"try the change with {service} in audit mode"
+                yield from (f"{cause}: {remedy}" for cause in self._causes(side.rule, protocols))
+
+    def _causes(self, rule: Rule, protocols: Iterable[tuple[str, str]]) -> Iterator[str]:
+        for old, new in protocols:
+            if (old or new not in HTTP_PROTOCOLS) and not {old, new} <= {*_HTTP2}:
+                yield f"its permissions depend on its protocol, which changes from {old or 'none'} to {new or 'none'}"
+        has_headers = any(clause.http.header or clause.jwts for clause in rule)
+        if (self._change.normalizes_paths and is_by_path(rule)) or (self._change.normalizes_headers and has_headers):
+            yield "RequestNormalization changes what its permissions see, and requests are not recorded as sent"
+        used = {item.name for clause in rule for jwt in clause.jwts for item in jwt.providers}
+        for name in sorted(used & self._change.providers):
+            yield f"{JWT_PROVIDER} {name} changes, and tokens are not recorded"
+
+    def of_request(self, source: str, service: str, method: str = "", path: str = "") -> Iterator[str]:
+        """Yield why a request may be denied where it would arrive. Method and path are empty if they are unknown."""
+        for old, new in self._change.plans.get(name_key(service), ()):
+            if isinstance(new, str):
+                yield f"the routes of {old.service} are unknown ({new}): correct that, or use a token that reads all"
+                continue
+            for arrival, is_intact in new_arrivals(old, new, service, method, path):
+                if remedy := self._remedy(source, service, (method, path), arrival, is_intact):
+                    target = describe_service(arrival.service, arrival.cluster)
+                    place = f"{target} as {arrival.path}" if arrival.path not in ("", path) else target
+                    yield f"the new routes of {old.service} may send it to {place}, which may deny it: {remedy}"
+
+    def _remedy(self, source: str, service: str, request: tuple[str, str], arrival: Arrival, is_intact: bool) -> str:
+        """Return an empty text if the request certainly passes there, or is denied already."""
+        method, path = request
+        target = arrival.service
+        passed = [self._reduced(old.rule, method, path) for old, _ in self._decisions.between(source, service)]
+        if self._audits(self._before, source, service) or not self._sees(service):
+            passed = [ALLOW_ALL]
+        if not any(map(may_allow, passed)):
+            return ""
+        if peer_of(arrival.cluster):
+            return "check the peer's intentions, which are not known here"
+        if not self._sees(target):
+            return "use a token that can read that service and its intentions"
+        sides = [new for _, new in self._decisions.between(source, target)]
+        if arrival.cluster and any(side.decision.intention is None for side in sides):
+            return f"allow it to call {target} with an intention, because the default may differ there"
+        if not arrival.cluster and self._audits(self._after, source, target):
+            return ""
+        rules = [self._reduced(side.rule, method, arrival.path) for side in sides]
+        if is_intact and name_key(target) == name_key(service) and len(set(rules)) == 1:
+            return ""  # only a change of intentions can affect it, and that has its own row
+        is_reduced = bool(method and arrival.path)
+        before = passed if is_intact else [ALLOW_ALL]
+        if all(keeps_allowing(old, new, is_reduced=is_reduced) for old in before for new in rules):
+            return ""
+        return f"allow that in the intentions of {target}, or try the change with {target} in audit mode"
+
+    def _reduced(self, rule: Rule, method: str, path: str) -> Rule:
+        return reduced(rule, method, path, self._evidence.normalization) if method and path else rule
+
+    def _audits(self, rules: Rules, source: str, service: str) -> bool:
+        is_audit_mode = not self._evidence.ignores_audit and rules.mode_of(service) == AUDIT
+        return is_audit_mode and not Identity.named(source).peer

@@ -1,0 +1,134 @@
+"""``/v1/mesh/simulate`` judges the entries that change where calls arrive, or how permissions see them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.main import main
+from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
+from tests.support.api.http_api import Node, serving
+from tests.support.promises import PATIENCE_S
+
+Entry = dict[str, Any]
+KEYS = {"Remote": {"URI": "https://login.example/keys"}}
+PROVIDER = {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": KEYS, "Audiences": ["a"]}
+
+
+def defaults(name: str, protocol: str, **fields: Any) -> Entry:
+    return {"Kind": "service-defaults", "Name": name, "Protocol": protocol, **fields}
+
+
+def router(prefix: str, name: str = "api", **destination: Any) -> Entry:
+    route = {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": destination}
+    return {"Kind": "service-router", "Name": name, "Routes": [route]}
+
+
+def resolver(**fields: Any) -> Entry:
+    return {"Kind": "service-resolver", "Name": "api", **fields}
+
+
+def splitter(other: str) -> Entry:
+    return {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 90}, {"Weight": 10, "Service": other}]}
+
+
+def normalization(**fields: Any) -> Entry:
+    return {"Kind": "mesh", "Name": "mesh", "HTTP": {"Incoming": {"RequestNormalization": fields}}}
+
+
+def intentions(name: str, **source: Any) -> Entry:
+    return {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": "web", **source}]}
+
+
+def prefixes(*paths: str, **fields: Any) -> list[Entry]:
+    return [{"Action": "allow", "HTTP": {"PathPrefix": path}, **fields} for path in paths]
+
+
+STORED = [
+    *(defaults(name, "http") for name in ("api", "open", "closed", "shop", "account")),
+    defaults("etcd", "grpc"),
+    PROVIDER,
+    router("/old/", "shop", PrefixRewrite="/new/"),
+    intentions("api", Permissions=prefixes("/orders/", "/v3/")),
+    intentions("shop", Permissions=prefixes("/new/")),
+    intentions("account", Permissions=prefixes("/", JWT={"Providers": [{"Name": "login"}]})),
+    intentions("open", Action="allow"),
+    intentions("etcd", Action="allow"),
+    intentions("cache", Action="allow"),
+    intentions("closed", Action="deny"),
+]
+CALLS = {"api": "/orders/7", "shop": "/new/cart", "account": "/me", "etcd": "", "cache": ""}
+CASES: list[tuple[list[Entry], set[str]]] = [
+    (STORED[:8], set()),
+    ([router("/orders/", PrefixRewrite="/v2/orders/")], {"api"}),
+    ([router("/orders/", PrefixRewrite="/v3/orders/")], set()),
+    ([router("/orders/", NumRetries=2)], set()),
+    ([router("/orders/", Service="closed")], {"api"}),
+    ([router("/orders/", Service="open")], set()),
+    ([router("/unused/", Service="closed")], set()),
+    ([router("/old/", "shop")], {"shop"}),
+    ([router("/old/", "shop", PrefixRewrite="/new/", NumRetries=2)], set()),
+    ([splitter("closed")], {"api"}),
+    ([splitter("open")], set()),
+    ([splitter("closed"), defaults("closed", "http", Meta={"lictor-intentions": "audit"})], set()),
+    ([resolver(Redirect={"Service": "closed"})], {"api"}),
+    ([resolver(Failover={"*": {"Service": "closed"}})], {"api"}),
+    ([resolver(Failover={"*": {"Targets": [{"Peer": "other"}]}})], {"api"}),
+    ([resolver(ConnectTimeout="3s")], set()),
+    ([defaults("etcd", "http")], {"etcd"}),
+    ([defaults("etcd", "http2")], set()),
+    ([defaults("api", "tcp")], {"api"}),
+    ([defaults("cache", "http")], set()),
+    ([normalization(MergeSlashes=True)], {"api", "shop", "account"}),
+    ([PROVIDER | {"Issuer": "other"}], {"account"}),
+    ([PROVIDER | {"Audiences": ["a", "b"]}], set()),
+    ([PROVIDER | {"Name": "unused"}], set()),
+]
+
+
+async def prepare(node: Node) -> None:
+    for entry in STORED:
+        await node.put("/v1/config", entry)
+    for service, path in CALLS.items():
+        requests = (ObservedRequest("GET", path, 2e9),) if path else ()
+        counts = CallerCounts("web", "http" if path else "tcp", calls=1, last_call=2e9, requests=requests)
+        node.agent.streams.traffic.ledger.record(f"{service}-1", service, SidecarTraffic(1.0, (counts,)), 0.0)
+    async with asyncio.timeout(PATIENCE_S):
+        index, pairs = "0", []
+        while len(pairs) < len(CALLS):
+            async with node.http.get(f"{node.url}/v1/mesh/traffic?index={index}&wait=1s") as answer:
+                index, pairs = answer.headers["X-Consul-Index"], (await answer.json())["Pairs"]
+
+
+async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        await prepare(node)
+        found = []
+        for entries, _ in CASES:
+            async with node.http.put(f"{node.url}/v1/mesh/simulate", json={"ConfigEntries": entries}) as answer:
+                assert answer.status == 200, await answer.text()
+                found.append(
+                    (entries, {row["Destination"] for row in await answer.json() if row["Effect"] != "allowed"})
+                )
+        assert [case for case in found if case not in CASES] == []
+
+
+async def test_the_gate_fails_for_a_router_and_names_what_it_does_not_judge(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.commands.intentions.prediction.REPORTS_S", 0.0)
+    file = tmp_path / "mesh.json"
+    gateway = {"Kind": "ingress-gateway", "Name": "edge"}
+    entries = [*STORED, router("/orders/", PrefixRewrite="/v2/orders/"), gateway, resolver(ConnectTimeout="3s")]
+    file.write_text(json.dumps({"ConfigEntries": entries, "KV": {"color": "red"}}))
+    async with serving(tmp_path) as node:
+        await prepare(node)
+        words = ["intentions", "simulate", "-detailed-exitcode", f"-http-addr={node.url}", str(file)]
+        assert await asyncio.to_thread(main, words) == 2
+    out, err = capsys.readouterr()
+    assert "may send it to api as /v2/orders/" in out
+    assert "not judged: ingress-gateway edge; service-resolver api (ConnectTimeout); key color." in err
