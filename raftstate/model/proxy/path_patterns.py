@@ -33,7 +33,9 @@ _PLACEHOLDERS = {
     ANY: _Placeholder("[^/]+"),
 }
 _SHAPES = "|".join(f"(?P<{name[1:-1]}>{item.shape})" for name, item in _PLACEHOLDERS.items() if name != ANY)
-_SHAPED_SEGMENT = re.compile(rf"/(?:{_SHAPES})(?=(?:\.[a-z]{{2,5}}|:[A-Za-z]+)?(?:/|$))")
+_NUMBERED = "(?P<prefix>(?:[A-Z]+|[A-Za-z][a-z]*)[-_])[0-9]{3,}"
+"""An ID such as ``ORD-1001``. A prefix with mixed case may be a part of a token."""
+_SHAPED_SEGMENT = re.compile(rf"/(?:{_NUMBERED}|{_SHAPES})(?=(?:\.[a-z]{{2,5}}|:[A-Za-z]+)?(?:/|$))")
 _PLACEHOLDER = re.compile("(" + "|".join(map(re.escape, _PLACEHOLDERS)) + ")")
 _WITHOUT_WORDS = str.maketrans("", "", "abcdefghijklmnopqrstuvwxyz_-")
 _RPC = re.compile(r"(?:/[a-z][a-z0-9]*)?/(?:[\w.]+\.)?[A-Z]\w*/[A-Za-z]\w*|/\w+(?:\.\w+)+/[A-Za-z]\w*")
@@ -61,6 +63,8 @@ def folded_by_shape(path: str) -> str:
 
 
 def _placeholder_for(segment: re.Match[str]) -> str:
+    if segment.lastgroup == "prefix":
+        return f"/{segment['prefix']}{{n}}"
     if segment.lastgroup == "token" and not _is_random(segment["token"]):
         return segment[0]
     return f"/{{{segment.lastgroup}}}"

@@ -34,6 +34,8 @@ def words(count: int, seed: int = 0) -> list[str]:
     [
         ("/v2/orders/4711/items/0", "/v2/orders/{n}/items/{n}"),
         ("/orders/17.json", "/orders/{n}.json"),
+        ("/orders/ORD-1001/items", "/orders/ORD-{n}/items"),
+        ("/a/subscription_100123.pdf", "/a/subscription_{n}.pdf"),
         ("/jobs/17:cancel", "/jobs/{n}:cancel"),
         ("/a/1b4e28ba-2fa1-41d2-883f-0016d3cca427", "/a/{uuid}"),
         ("/a/1B4E28BA-2FA1-41D2-883F-0016D3CCA427/", "/a/{UUID}/"),
@@ -52,6 +54,11 @@ def test_ids_are_folded_by_their_shape(path: str, pattern: str) -> None:
     "path", ["/oauth2/authorized-applications", "/ListObjectVersionsByID", "/SOME_LONG_CONSTANT_NAME", "/a;v=1/17"]
 )
 def test_names_are_kept(path: str) -> None:
+    assert [item.path for item in recorded([path])] == [path]
+
+
+@pytest.mark.parametrize("path", ["/v1", "/sha256", "/utf-16", "/a-1000b"])
+def test_names_with_a_short_number_are_kept(path: str) -> None:
     assert [item.path for item in recorded([path])] == [path]
 
 
