@@ -10,7 +10,7 @@ import pytest
 from cli.api import local_nodes
 from cli.api.client import Api
 from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address, process_stat
-from cli.errors import CliError
+from cli.errors import UserFacingError
 from cli.terminal.flags import Args
 
 ADDRESSES = {"client-1": "127.0.0.1:8500", "server-1": "127.0.0.1:8520"}
@@ -97,7 +97,7 @@ def test_an_app_uses_the_cluster_that_it_names(directory, monkeypatch):
     monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(directory))
     assert Api.of(Args({}, [], [])).address == CLIENT
     monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(directory / "mistyped"))
-    with pytest.raises(CliError, match="Check LICTOR_CLUSTER_DIR"):
+    with pytest.raises(UserFacingError, match="Check LICTOR_CLUSTER_DIR"):
         Api.of(Args({}, [], []))
     monkeypatch.delenv("LICTOR_CLUSTER_DIR")
     assert Api.of(Args({}, [], [])).address == "127.0.0.1:1"
