@@ -86,7 +86,9 @@ class Authorizer:
         policy, me = self._config.policy, self._config.self
         if policy is None or me is None:
             return _UNKNOWN
-        self._saw_request = True
+        if not self._saw_request:
+            self._saw_request = True
+            self._callers.saw_request = True
         decision = policy.decide_request(identity, me.service, me.service_id, request)
         if self._records_requests:
             is_auditing = self.audits(identity)
@@ -114,4 +116,4 @@ class Authorizer:
         if not self._records_requests:
             self._callers.recording_since = None
         elif self._callers.recording_since is None:
-            self._callers.recording_since = time.time() if self._saw_request else 0.0
+            self._callers.recording_since = time.time() if self._callers.saw_request else 0.0

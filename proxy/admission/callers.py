@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from proxy.admission.seen_requests import RequestRecorder
+from proxy.admission.seen_requests import RequestRecorder, keys_of
 from proxy.authz import Decision, Request, refusal_of
 from proxy.authz.reasons import cause_of
 from proxy.http.counters import HttpCounters
@@ -20,7 +20,7 @@ from proxy.http.outcomes import ERROR, outcome_of_status
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.proxy.observations import ABANDONED
-from raftstate.model.proxy.request_table import merge_requests
+from raftstate.model.proxy.request_table import Key, merge_requests
 from raftstate.model.proxy.traffic import (
     CALLERS_MAX,
     CONNECT_FAILED,
@@ -29,7 +29,9 @@ from raftstate.model.proxy.traffic import (
     INVALID_RESPONSE,
     NO_RESPONSE,
     SERVER_ERROR,
+    UNRECORDED,
     CallerCounts,
+    ObservedRequest,
     Refusal,
     RefusalCause,
 )
@@ -89,6 +91,12 @@ class Callers:
         self.recorder = RequestRecorder()
         self.recording_since: float | None = None
         """Unix time since which all requests are recorded in ``recorder``; None if they are not recorded."""
+        self.saw_request = False
+        """Whether a request has arrived at any port."""
+        self.relayed_until: dict[str, float] = {}
+        """By calling service: when its last connection that was not parsed has ended, until that is recorded."""
+        self._in_flight: dict[str, dict[Key, None]] = {}
+        """By calling service."""
         self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
         self._failure_counts: dict[str, Counter[_Failure]] = {}
@@ -144,6 +152,13 @@ class Callers:
             errors.failures += 1
             errors.failure = reason
 
+    def set_in_flight(self, calls: Iterable[tuple[str, Request | None]]) -> None:
+        """Take the callers and requests in flight, for the next report. None is a connection that is not parsed."""
+        self._in_flight = {}
+        for source, request in calls:
+            keys = [UNRECORDED] if request is None or self.recording_since is None else keys_of(request)
+            self._in_flight.setdefault(source, {}).update(dict.fromkeys(keys))
+
     def _errors_for(self, source: str) -> _CallerErrors | None:
         errors = self._errors.get(source)
         if errors is None and len(self._errors) < CALLERS_MAX:
@@ -175,7 +190,7 @@ class Callers:
             if counts.protocol == "tcp" and (pair := connections.get(source)) is not None:
                 tcp_bytes = pair.bytes_in + pair.bytes_out + open_bytes.get(pair, 0)
                 counts = msgspec.structs.replace(counts, tcp_bytes=tcp_bytes)
-            if counts.calls or counts.refusals:
+            if counts.calls or counts.refusals or counts.in_flight or source in self._reported:
                 failures = _failure_counts(requests) if requests is not None else Counter[_Failure]()
                 failures[_INCOMPLETE] += abandoned  # HttpCounters counts these only once they have ended
                 failures[_connect_failed(errors.failure)] += errors.failures
@@ -206,6 +221,7 @@ class Callers:
             was_recording = self.recording_since is not None and self.recording_since <= self._reported_at
             if not was_recording and calls > last_report.calls:
                 self.recorder.record_gap(source, now)
+        in_flight = self._record_open_calls(source, protocol, now)
         return CallerCounts(
             source=source,
             protocol=protocol,
@@ -222,7 +238,17 @@ class Callers:
             last_audited=errors.last_audited,
             audited_by=errors.audited_by,
             requests=self.recorder.requests_from(source),
+            in_flight=in_flight if pair is not None and pair.active else None,
         )
+
+    def _record_open_calls(self, source: str, protocol: str, now: float) -> tuple[ObservedRequest, ...]:
+        """Record the connections that were not parsed as unknown requests, and return the rows in flight."""
+        keys = self._in_flight.get(source, {})
+        if protocol == "tcp" and not self.recorder.has_requests(source):  # this says that all are unknown
+            return (ObservedRequest(),) if keys else ()
+        if source in self.relayed_until:
+            self.recorder.record_gap(source, self.relayed_until.pop(source))
+        return self.recorder.rows_of(source, keys, now) if keys else ()
 
     def _last_reported(self, source: str) -> CallerCounts:
         return self._reported.get(source) or CallerCounts(source)
@@ -287,6 +313,7 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
     last_refused = first if first.last_refusal >= second.last_refusal else second
     last_failed = first if first.last_error >= second.last_error else second
     last_audited = first if first.last_audited >= second.last_audited else second
+    in_flight = [part.in_flight for part in (first, second) if part.in_flight is not None]
     return msgspec.structs.replace(
         first,
         protocol=first.protocol if first.latency or not second.latency else second.protocol,
@@ -307,6 +334,7 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
         last_audited=last_audited.last_audited,
         audited_by=last_audited.audited_by,
         requests=merge_requests((first.requests, second.requests)),
+        in_flight=merge_requests(in_flight) if in_flight else None,
         last_error=last_failed.last_error,
         failed_by=last_failed.failed_by,
         failure_reason=last_failed.failure_reason,
@@ -315,4 +343,4 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
 
 def without_active_calls(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
     """Return the counts of a process that has exited, with its active calls set to 0."""
-    return tuple(msgspec.structs.replace(count, active=0) for count in counts)
+    return tuple(msgspec.structs.replace(count, active=0, in_flight=None) for count in counts)

@@ -5,10 +5,21 @@ Recording has a per-request cost, so it is done only if the service's configurat
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from proxy.authz import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
-from raftstate.model.proxy.request_table import RequestTable
+from raftstate.model.proxy.request_table import Key, RequestTable
 from raftstate.model.proxy.traffic import CALLERS_MAX, UNRECORDED, ObservedRequest
+
+
+def keys_of(request: Request) -> list[Key]:
+    """Return the methods and the path under which a request is recorded."""
+    overrides = overriding_methods(request.method, request.headers)  # permissions must allow these too
+    if request.ambiguity or len(overrides) > OVERRIDES_MAX:  # no permission covers such a request
+        return [UNRECORDED]
+    path = request.forward_target.partition("?")[0]
+    return [(method, path) for method in (request.method, *overrides)]
 
 
 class RequestRecorder:
@@ -19,19 +30,29 @@ class RequestRecorder:
 
     def record(self, source: str, request: Request, now: float) -> None:
         """Record a request from the service ``source``. ``now`` is Unix time."""
-        overrides = overriding_methods(request.method, request.headers)  # permissions must allow these too
-        if request.ambiguity or len(overrides) > OVERRIDES_MAX:  # no permission covers such a request
-            self.record_gap(source, now)
-        elif (table := self._table_of(source)) is not None:
-            path = request.forward_target.partition("?")[0]
-            table.record(request.method, path, now)
-            for method in overrides:
+        if (table := self._table_of(source)) is not None:
+            for method, path in keys_of(request):
                 table.record(method, path, now)
 
     def record_gap(self, source: str, now: float) -> None:
         """Record that ``source`` sent requests whose details are unknown. They are stored under ``UNRECORDED``."""
         if (table := self._table_of(source)) is not None:
-            table.record(*UNRECORDED, now)
+            table.merge([ObservedRequest(*UNRECORDED, now)])
+
+    def has_requests(self, source: str) -> bool:
+        """Whether anything is recorded for a service."""
+        return source in self._tables
+
+    def rows_of(self, source: str, keys: Iterable[Key], now: float) -> tuple[ObservedRequest, ...]:
+        """Return the rows of some requests in flight. Those that have none are recorded as unknown."""
+        if (table := self._table_of(source)) is None:
+            return ()
+        rows = {table.find(*key): None for key in keys}
+        if None in rows:
+            if table.find(*UNRECORDED) is None:
+                self.record_gap(source, now)
+            rows[table.find(*UNRECORDED)] = None
+        return tuple(filter(None, rows))
 
     def _table_of(self, source: str) -> RequestTable | None:
         table = self._tables.get(source)

@@ -44,6 +44,8 @@ def compatible_counts(counts: CallerCounts, watch: Watch) -> CallerCounts:
     """Return the counts without the fields that the agent would reject because it runs an older release."""
     if not watch.path_patterns and counts.requests:
         counts = replace(counts, requests=tuple(map(_without_pattern, counts.requests)))
+    if not watch.path_patterns:
+        counts = replace(counts, in_flight=None)
     if not watch.peer_causes and counts.refusal_cause.peer_cause:
         counts = replace(counts, refusal_cause=replace(counts.refusal_cause, peer_cause=UNSET))
     if not watch.tcp_bytes:

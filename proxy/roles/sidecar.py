@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable
 
 from proxy.admission.calls import InboundCalls
+from proxy.admission.in_flight import report_calls
 from proxy.clusters.local_app import LocalAppCluster
 from proxy.config import configuration as sections
 from proxy.listeners.exposed import ExposedPaths
@@ -93,7 +94,7 @@ class SidecarRole(Role):
     def report(self) -> ProxyReport:
         service = self.inbound.service
         return ProxyReport(
-            traffic=service.report(calls.service for calls in self._ports.handlers()),
+            traffic=report_calls(self.inbound, self._ports.handlers()),
             error=self._context.config.tls_error or service.config_error,
             plaintext=self.plaintext.report(
                 is_redirected=bool(self._context.config.destinations.config.outbound_port)

@@ -14,6 +14,7 @@ from operator import attrgetter
 import msgspec
 
 from proxy.admission.calls import InboundCalls
+from proxy.admission.in_flight import report_calls
 from proxy.admission.traffic import InboundTraffic
 from proxy.authz.wildcard_hosts import WildcardHosts
 from proxy.clusters.external.connector import ExternalConnector
@@ -243,6 +244,6 @@ class TerminatingGatewayRole(Role):
         traffic = tuple(
             msgspec.structs.replace(counts, destination=service.spec.name)
             for service in self._services_with("calls.was_called")
-            for counts in service.calls.service.report()
+            for counts in report_calls(service.calls)
         )
         return msgspec.structs.replace(self.status(), traffic=traffic)

@@ -99,6 +99,8 @@ class PairTraffic(_Row, frozen=True):
     fine_latency: Histogram = NO_LATENCY
     """The requests of ``latency`` in fine buckets, except those that releases up to 0.6.0 have counted."""
     tcp_bytes_per_s: int = 0
+    in_flight: tuple[ObservedRequest, ...] | None = None
+    """The requests that have not ended. None without open connections, or if an agent or sidecar runs 0.13.0."""
 
 
 class RouteTraffic(_Row, frozen=True):

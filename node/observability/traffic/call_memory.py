@@ -21,8 +21,8 @@ from node.backend.protocol.call_rpcs import (
     egress_destination,
     group_of,
 )
-from node.backend.protocol.reports import AgentTraffic
-from node.observability.traffic.ledger import KEEP_S, combined_requests
+from node.backend.protocol.reports import AgentTraffic, PairTraffic
+from node.observability.traffic.ledger import KEEP_S, combined_requests, requests_until
 from node.observability.traffic.uncounted import ENVOY
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
 
@@ -117,7 +117,7 @@ class CallMemory:
         oldest = now - KEEP_S
         for name, pairs in list(self._by_destination.items()):
             for key, pair in list(pairs.items()):
-                recent = () if pair.last < oldest else tuple(item for item in pair.requests if item.last >= oldest)
+                recent = () if pair.last < oldest else _requests_since(pair, oldest)
                 self._requests -= len(pair.requests) - len(recent)
                 if pair.last < oldest:
                     del pairs[key], self._versions[key]
@@ -156,6 +156,10 @@ class CallMemory:
         return cursor.version if cursor is not None and cursor.id == self._id else 0
 
 
+def _requests_since(pair: RememberedPair, oldest: float) -> tuple[ObservedRequest, ...]:
+    return tuple(item for item in pair.requests if max(item.last, item.until) >= oldest)
+
+
 def merged_pair(first: RememberedPair, second: RememberedPair) -> RememberedPair:
     """Merge two records of one pair. The number of calls is a lower bound."""
     later = second if second.last_call > first.last_call else first
@@ -191,9 +195,17 @@ def known_since(coverage: Coverage, nodes: Iterable[str], created_at: float) -> 
 
 
 def pairs_in(
-    report: AgentTraffic, at: float, destinations: frozenset[str] | None = None, *, with_paths: bool = True
+    report: AgentTraffic,
+    at: float,
+    destinations: frozenset[str] | None = None,
+    *,
+    with_paths: bool = True,
+    valid_until: float = 0.0,
 ) -> Iterator[RememberedPair]:
-    """Yield the calls in a report that arrived ``at`` a Unix time. A connection that is open counts as a call."""
+    """Yield the calls in a report that arrived ``at`` a Unix time. A connection that is open counts as a call.
+
+    Its requests in flight last until then, or until the report is no longer valid.
+    """
     for pair in report.pairs:
         if destinations is None or group_of(pair.destination) in destinations:
             yield RememberedPair(
@@ -204,7 +216,7 @@ def pairs_in(
                 max(pair.last_call, at) if pair.active else pair.last_call,
                 pair.last_refusal,
                 pair.last_audited,
-                pair.requests if with_paths else (),
+                requests_until(pair, max(at, valid_until)) if with_paths else (),
             )
     for row in report.egress if destinations is None or EGRESS in destinations else ():
         if (counts := row.counts).connections:
@@ -228,6 +240,17 @@ def outline_of_report(report: AgentTraffic) -> int:
     envoys = [proxy.service for proxy in report.sidecars if proxy.uncounted == ENVOY]
     hosts = {(row.source, row.counts.host, row.counts.port, not row.counts.connections) for row in report.egress}
     return hash((report.since, frozenset(hosts), *pairs, *envoys))
+
+
+def ended_since(old: AgentTraffic, new: AgentTraffic) -> AgentTraffic:
+    """Return the pairs of a report that have since ended a call in flight. Both reports have the same outline."""
+    pairs = zip(old.pairs, new.pairs, strict=True)
+    return AgentTraffic(tuple(row for row, later in pairs if row.active and _open(row) - _open(later)))
+
+
+def _open(pair: PairTraffic) -> set[tuple[str, str, str] | None]:
+    """None stands for the connections."""
+    return {None, *((row.method, row.path, row.pattern) for row in pair.in_flight or ())} if pair.active else set()
 
 
 def without_paths(pair: RememberedPair) -> RememberedPair:

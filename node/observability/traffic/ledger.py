@@ -223,6 +223,8 @@ class Ledger:
             pair.requests and counts.calls > before.calls and not counts.requests
         ):
             pair.requests = combined_requests((pair, counts))
+        if counts.calls > before.calls and _lacks_requests(counts):
+            pair.requests = merge_requests((pair.requests, [ObservedRequest(*UNRECORDED, counts.last_call)]))
         pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
         calls = max(0, counts.calls - before.calls)
         errors = max(0, counts.errors - before.errors)
@@ -296,6 +298,11 @@ class Ledger:
                 pair.summarized_rows = len(summary)
 
 
+def _lacks_requests(counts: CallerCounts) -> bool:
+    """Whether requests have succeeded without a row, as in release 0.13.0 if no protocol is declared."""
+    return not counts.requests and sum(counts.latency) > counts.refusals + counts.errors
+
+
 class _Calls(Protocol):
     @property
     def protocol(self) -> str: ...
@@ -327,7 +334,23 @@ def _is_later(old: Sequence[ObservedRequest], new: Sequence[ObservedRequest]) ->
             return False
         if (second.last <= first.last or second.once) and first != second:
             return False
+        if first.until > max(second.last, second.until):
+            return False
     return True
+
+
+def _in_flight(parts: Sequence[CallerCounts]) -> tuple[ObservedRequest, ...] | None:
+    if not parts or any(part.in_flight is None for part in parts):
+        return None
+    return tuple(dict.fromkeys(row for part in parts for row in part.in_flight or ()))
+
+
+def requests_until(pair: PairTraffic, at: float) -> tuple[ObservedRequest, ...]:
+    """Return a pair's requests, with those in flight marked as lasting until a Unix time."""
+    if not pair.active or not pair.requests or pair.in_flight == ():
+        return pair.requests
+    in_flight = pair.in_flight or [row for row in pair.requests if row.method or row.pattern]  # 0.13.0 does not say
+    return merge_requests((pair.requests, [msgspec.structs.replace(row, until=at) for row in in_flight]))
 
 
 def _row(
@@ -352,6 +375,7 @@ def _row(
         latency=tuple(map(sum, zip(*latencies, strict=True))),
         fine_latency=summed_latency(part.fine_latency() for part in parts),
         requests=requests,
+        in_flight=_in_flight([part.counts for part in parts if part.counts.active]),
         recent_calls=recent[0],
         recent_errors=recent[1],
     )

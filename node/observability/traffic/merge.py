@@ -13,7 +13,7 @@ from node.backend.protocol.call_rpcs import EGRESS, ENVOY_CALLER, RememberedPair
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from node.observability.traffic import older
 from node.observability.traffic.caller_side import pairs_by_key, reports_calls
-from node.observability.traffic.ledger import combined_requests
+from node.observability.traffic.ledger import combined_requests, requests_until
 from node.observability.traffic.pairs import Time, current_rate
 from node.observability.traffic.snapshot import Ejection, ExternalService, ProxyState
 from raftstate.model.proxy.external import ExternalState
@@ -146,11 +146,12 @@ def seen_of(
     silent: Iterable[str],
     remembered: Iterable[RememberedPair] = (),
     known_since: Callable[[str], float] | None = None,
+    now: float = 0.0,
 ) -> dict[str, Any]:
     """Return the body of ``/v1/mesh/seen``: the calls in the agents' reports, and those that the servers remember.
 
     Calls to other clusters are omitted, because the intentions of those clusters apply to them. ``known_since``
-    returns when the remembered calls to a node begin.
+    returns when the remembered calls to a node begin. Requests in flight last until ``now``.
     """
     local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
@@ -160,7 +161,8 @@ def seen_of(
         since[node] = time_text(known_since(node) if known_since else report.since)
         uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
-            pairs.setdefault((pair.source, pair.destination), []).append(pair)
+            row = msgspec.structs.replace(pair, requests=requests_until(pair, now))
+            pairs.setdefault((pair.source, pair.destination), []).append(row)
     egress = []
     for old in remembered:
         if old.destination.startswith(EGRESS):
@@ -215,6 +217,8 @@ def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, str]]:
     rows = []
     for item in sorted(requests, key=lambda item: (item.pattern or item.path, item.method)):
         row = {"Method": item.method, "Path": item.path, "LastSeen": time_text(item.last)}
+        if item.until > item.last:
+            row["LastInFlight"] = time_text(item.until)
         rows.append(row | {"Pattern": item.pattern} if item.pattern else row)
     return rows
 

@@ -19,12 +19,14 @@ def is_recent(pair: Mapping[str, Any], since: float) -> bool:
     return bool(pair["Active"]) or (bool(pair["Calls"]) and pair["LastCall"] >= time_text(since))
 
 
-def recent_requests(pair: Mapping[str, Any], since: float) -> list[Mapping[str, Any]]:
-    """Return a pair's requests since then. If there is none, the requests behind its calls are unknown."""
+def requests_since(pair: Mapping[str, Any], since: float) -> list[Mapping[str, Any]]:
+    """Return a pair's requests that were in flight since then. If there is none, its reports may be late."""
     for start in (time_text(since), time_text(max(0.0, since - REPORTED_S))):
-        # On an open connection, a request that started long ago may still be in flight.
-        if found := [
-            row for row in pair["Requests"] if row["LastSeen"] >= start or (pair["Active"] and row["Method"])
-        ]:
+        if found := [row for row in pair["Requests"] if max(row["LastSeen"], row.get("LastInFlight", "")) >= start]:
             return found
     return []
+
+
+def recent_requests(pair: Mapping[str, Any], since: float) -> list[Mapping[str, Any]]:
+    """Return the requests to learn from. A caller that has only kept an idle connection keeps its older ones."""
+    return requests_since(pair, since) or list(pair["Requests"])

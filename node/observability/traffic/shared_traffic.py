@@ -27,6 +27,7 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
 
 def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
     last_seen: dict[tuple[str, str, str], str] = {}
+    in_flight: dict[tuple[str, str, str], str] = {}
     for row in rows:
         # Calls whose requests were not recorded must not be covered by another datacenter's paths.
         unrecorded = (
@@ -35,12 +36,16 @@ def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
         for request in row["Requests"] or unrecorded:
             key = request["Path"], request.get("Pattern", ""), request["Method"]
             last_seen[key] = max(last_seen.get(key, ""), request["LastSeen"])
+            if "LastInFlight" in request:
+                in_flight[key] = max(in_flight.get(key, ""), request["LastInFlight"])
     return {
         **rows[0],
         **{name: sum(row[name] for row in rows) for name in ("Calls", "Refusals", "Audited", "Active")},
         **{name: max(row[name] for row in rows) for name in ("LastCall", "LastRefusal", "LastAudited")},
         "Requests": [
-            {"Method": method, "Path": path, "LastSeen": at} | ({"Pattern": pattern} if pattern else {})
+            {"Method": method, "Path": path, "LastSeen": at}
+            | ({"Pattern": pattern} if pattern else {})
+            | ({"LastInFlight": until} if (until := in_flight.get((path, pattern, method))) else {})
             for (path, pattern, method), at in sorted(last_seen.items())
         ],
     }

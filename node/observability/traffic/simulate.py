@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from node.backend.protocol.call_rpcs import MeshInstance
 from node.observability.traffic.decisions import Decisions, Rules, Side
 from node.observability.traffic.merge import time_text
-from node.observability.traffic.recent_calls import is_recent, recent_requests
+from node.observability.traffic.recent_calls import is_recent, requests_since
 from node.observability.traffic.request_rules import (
     ALLOW_ALL,
     EVERY_REQUEST,
@@ -112,6 +112,7 @@ class _Request(NamedTuple):
     method: str
     path: str
     last_seen: str
+    last_in_flight: str = ""
 
 
 class _Outcome(NamedTuple):
@@ -204,20 +205,24 @@ class Prediction:
         was_audited = pair["LastAudited"] > time_text(self._evidence.since)
         was_denied = was_refused or was_audited or (was_admitted and not all(old.rule for old, _ in sides))
         is_audited = self._audits(self._after, source, service)
-        for request in self._requests(pair, sides):
+        requests = self._requests(pair) if _is_by_request(sides) else []
+        if _is_by_request(sides) and pair["Requests"] and not requests:
+            was_admitted = False  # its connections were idle
+        for request in requests or [_Request("", "", pair["LastCall"])]:
             effect, reason = self._of_request(pair, sides, request)
             if effect == BLOCKED and is_audited:
                 reason += ", once audit mode ends"
             is_narrower = effect == BLOCKED or (effect == DEPENDS and not is_audited)
             if (is_narrower and was_admitted) or (effect == ALLOWED and was_denied):
-                last = request.last_seen if request.path else pair["LastCall"]
+                last = request.last_seen
                 row = Effect(source, service, effect, request.method, request.path, pair["Calls"], last, reason)
                 yield replace(row, audited=is_audited, unrecorded=reason == _UNRECORDED)
 
-    def _requests(self, pair: Pair, sides: Sequence[tuple[Side, Side]]) -> list[_Request]:
-        rows = recent_requests(pair, self._evidence.since) if _is_by_request(sides) else []
-        requests = [_Request(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"]) for row in rows]
-        return requests or [_Request("", "", pair["LastCall"])]
+    def _requests(self, pair: Pair) -> list[_Request]:
+        return [
+            _Request(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"], row.get("LastInFlight", ""))
+            for row in requests_since(pair, self._evidence.since)
+        ]
 
     def _of_request(self, pair: Pair, sides: Sequence[tuple[Side, Side]], request: _Request) -> _Outcome:
         service = pair["Destination"]
@@ -238,6 +243,8 @@ class Prediction:
                 "lictor intentions learn -apply allows them, or says why it cannot"
             )
         if request.last_seen < written:
+            if not request.path and any(row["Method"] for row in pair["Requests"]):
+                return f"the calls with unknown paths are older than the intention: {_skipping(request)}"
             return "its last call is older than its intention: stay in audit mode, or use a shorter -since"
         return ""
 
@@ -274,9 +281,14 @@ class Prediction:
         if self._before.mode_of(service) == ENFORCE:
             return _UNRECORDED
         return (
-            f"the paths of calls up to {request.last_seen} are unknown, because they were not recorded as HTTP, or "
-            f"are like /a%2Fb: skip these calls with -since, or {_TRY_IT}"
+            f"the paths of calls up to {max(request.last_seen, request.last_in_flight)} are unknown, because they "
+            f"were not recorded as HTTP, or are like /a%2Fb: {_skipping(request)}, or {_TRY_IT}"
         )
+
+
+def _skipping(request: _Request) -> str:
+    remedy = "skip these calls with -since"
+    return f"let the caller reopen its older connections, then {remedy}" if request.last_in_flight else remedy
 
 
 def _is_written(old: Side, new: Side) -> bool:

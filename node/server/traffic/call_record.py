@@ -21,7 +21,7 @@ from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import Cursor, GetRememberedCalls, RememberedCalls, ReportedCalls
 from node.backend.protocol.reports import AgentTraffic
 from node.host.files import Unreadable, Unwritable, read_json_file, write_private
-from node.observability.traffic.call_memory import CallMemory, outline_of_report, pairs_in, without_paths
+from node.observability.traffic.call_memory import CallMemory, ended_since, outline_of_report, pairs_in, without_paths
 from node.observability.traffic.caller_side import reports_calls
 from proxy.net.jobs import rounds
 
@@ -83,6 +83,7 @@ class CallRecord:
         self._reports[node] = latest
         if previous is not None and previous.outline == latest.outline:
             self._unadded.add(node)
+            self._add(previous._replace(report=ended_since(previous.report, report)))
             return
         self.memory.add_node(node, report.since)
         if previous is not None and node in self._unadded:
@@ -120,11 +121,13 @@ class CallRecord:
         """Return what this server knows about some services. ``current``: the recent reports, by node."""
         remembered = self.memory.pairs(destinations, after)
         pairs = remembered if with_paths else list(map(without_paths, remembered))
-        # The memory drops the path of a request that has been in flight for a week.
-        for item in (self._reports[node] for node in (self._reports if with_paths else self._unadded)):
-            pairs += pairs_in(item.report, item.at, destinations, with_paths=with_paths)
+        reports = dict(current)
+        for node in self._reports if with_paths else self._unadded:
+            item = self._reports[node]
+            valid_until = time.time() if node in reports else 0.0
+            pairs += pairs_in(item.report, item.at, destinations, with_paths=with_paths, valid_until=valid_until)
         part = ReportedCalls(pairs, [], [], [], self.memory.coverage)
-        for node, report in current:
+        for node, report in reports.items():
             part.reporting.append(node)
             part.open.extend((pair.source, pair.destination) for pair in report.pairs if pair.active)
             part.uncounted.extend(

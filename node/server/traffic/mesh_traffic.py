@@ -274,7 +274,13 @@ class MeshTraffic:
         for node, report in reports:
             memory.add_node(node, report.since)
         created_at = cluster_created_at(self._store())
-        return seen_of(reports, silent, memory.pairs(), lambda node: known_since(memory.coverage, [node], created_at))
+        return seen_of(
+            reports,
+            silent,
+            memory.pairs(),
+            lambda node: known_since(memory.coverage, [node], created_at),
+            time.time(),
+        )
 
     async def call_evidence(self, rpc: GetCallEvidence) -> CallEvidence | ReportedCalls:
         """Return the calls to some services. The other servers send only those of them that this one may lack."""

@@ -43,6 +43,8 @@ class RequestTable:
         """The time of the last request, and whether it was the only one."""
         self._folded: dict[int, dict[tuple[int, ...], None]] = {}
         """By number of parts: the positions at which some row has `ANY`."""
+        self._until: dict[Key, float] = {}
+        """When a request was last known to be in flight."""
         self._is_stuck = False
 
     def record(self, method: str, path: str, now: float) -> None:
@@ -50,12 +52,20 @@ class RequestTable:
         key = self._key_of(method, path.replace("{", "%7B"))
         self._rows[key] = now, key not in self._rows
 
+    def find(self, method: str, path: str) -> ObservedRequest | None:
+        """Return the row that has recorded a request, if there is one."""
+        key = method, path.replace("{", "%7B")
+        if key not in self._rows and may_fold(*key):
+            key = method, folded_by_shape(key[1])
+            key = key if key in self._rows else self._covering(key) or key
+        return self._request(key) if key in self._rows else None
+
     def merge(self, requests: Iterable[ObservedRequest]) -> None:
         """Add the rows of another table. Adding the same rows again changes nothing."""
         for item in requests:
             key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
             is_new = key not in self._rows
-            self._put(key, item.last, item.once)
+            self._put(key, item.last, item.once, item.until)
             if is_new and ANY in key[1]:
                 self._apply([Fold(parts_of(*key), 1)])
 
@@ -72,7 +82,15 @@ class RequestTable:
 
     def requests(self) -> tuple[ObservedRequest, ...]:
         """Return the rows."""
-        return tuple(_request(*key, *row) for key, row in self._rows.items())
+        return tuple(map(self._request, self._rows))
+
+    def _request(self, key: Key) -> ObservedRequest:
+        method, path = key
+        last, once = self._rows[key]
+        until = self._until.get(key, 0.0)
+        if is_pattern(path):
+            return ObservedRequest(method, "", last, path, once, until)
+        return ObservedRequest(method, path, last, "", once, until)
 
     def _key_of(self, method: str, path: str) -> Key:
         """Return the row for a request, and make room if it is new."""
@@ -103,7 +121,9 @@ class RequestTable:
                 return pattern
         return None
 
-    def _put(self, key: Key, last: float, once: bool) -> None:
+    def _put(self, key: Key, last: float, once: bool, until: float) -> None:
+        if until:
+            self._until[key] = max(until, self._until.get(key, 0.0))
         if (old := self._rows.get(key)) is None:
             self._rows[key] = last, once
         else:
@@ -150,13 +170,7 @@ class RequestTable:
         prefixes = tuple({path_of(pattern).partition("{")[0] for pattern, _ in folds})
         for key in [key for key in self._rows if key[0] in methods and key[1].startswith(prefixes)]:
             if may_fold(*key) and (covering := self._covering(key)) is not None:
-                self._put(covering, self._rows.pop(key)[0], False)
-
-
-def _request(method: str, path: str, last: float, once: bool) -> ObservedRequest:
-    if is_pattern(path):
-        return ObservedRequest(method, "", last, path, once)
-    return ObservedRequest(method, path, last, "", once)
+                self._put(covering, self._rows.pop(key)[0], False, self._until.pop(key, 0.0))
 
 
 def merge_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:

@@ -239,6 +239,8 @@ class SeenRequest(TypedDict):
     Pattern: NotRequired[str]
     """Such as ``/orders/{n}``. If it is set, ``Path`` is empty."""
     LastSeen: str
+    LastInFlight: NotRequired[str]
+    """When such a request was last known to be in flight, if that is later."""
 
 
 class SeenPair(TypedDict):

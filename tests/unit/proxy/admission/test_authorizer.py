@@ -79,6 +79,14 @@ async def test_a_recording_is_complete_only_if_it_began_before_the_first_request
     assert sidecar.callers.recording_since > 0
 
 
+async def test_a_request_to_another_port_makes_a_later_recording_incomplete() -> None:
+    sidecar = Sidecar(protocol="http")
+    sidecar.allows("GET")
+    sidecar.config.apply(SidecarUpdate(version=2, mode=RECORD))
+    Authorizer(sidecar.config, sidecar.callers, sidecar.metrics).authorize(WEB)
+    assert sidecar.callers.recording_since > 0
+
+
 async def test_a_decision_is_reused_until_the_policy_changes_or_the_cache_is_full() -> None:
     sidecar = Sidecar(port_name="admin")  # the denial on a TCP port is built for each decision
     authorize = sidecar.authorizer.authorize

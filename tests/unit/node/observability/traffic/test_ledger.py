@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from node.backend.protocol.reports import PAIRS_MAX, AgentTraffic, PairTraffic
-from node.observability.traffic.ledger import KEEP_S, Ledger
+from node.observability.traffic.ledger import KEEP_S, Ledger, requests_until
 from node.observability.traffic.merge import traffic_of
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, Refusal, SidecarTraffic
+from raftstate.model.values.latency import LATENCY_BOUNDS_S
 
 AT = 1_800_000_000.0
 
@@ -147,3 +148,13 @@ def test_paths_are_folded_before_a_report_drops_them() -> None:
     ledger = Ledger()
     ledger.record("api-1", "api", report(*callers), 0.0)
     assert all(item.method for row in ledger.rows(AT) for item in row.requests)
+
+
+def test_an_older_sidecar_hides_neither_unparsed_requests_nor_those_in_flight() -> None:
+    ledger = Ledger()
+    undeclared = CallerCounts("web", "http", 1, latency=(1,) + (0,) * len(LATENCY_BOUNDS_S), last_call=AT)
+    ledger.record("api-1", "api", SidecarTraffic(1.0, (undeclared,)), 0.0)
+    declared = CallerCounts("web", "http", 1, active=1, last_call=AT, requests=(ObservedRequest("GET", "/a", AT),))
+    ledger.record("api-1", "api", SidecarTraffic(2.0, (declared,)), 0.0)
+    (pair,) = ledger.rows(AT)
+    assert {row.path: row.until for row in requests_until(pair, AT + 9)} == {"": 0.0, "/a": AT + 9}

@@ -174,3 +174,12 @@ def test_the_denial_of_an_instance_is_judged_by_the_registered_ones(
 def test_a_change_replaces_the_intention_of_the_same_pair() -> None:
     held = [allow("web", "api", id="1"), allow("web", "db", id="2"), allow("cart", "api", id="3")]
     assert changed(held, [deny("web", "api")], ["3"]) == [deny("web", "api"), held[1]]
+
+
+def test_a_row_for_unknown_requests_has_their_own_time() -> None:
+    rows = [replace(allow("web", "api", HTTPMatch(path_exact="/")), updated_at=time_text(NOW - 60))]
+    calls = pair("web", "api", ("GET", "/"), ("", ""))
+    calls["Requests"][1]["LastSeen"] = time_text(NOW - 90)
+    (row,) = simulated([calls], in_mode("audit", rows), in_mode("record", rows))
+    assert (row.effect, row.last_call) == ("depends", time_text(NOW - 90))
+    assert row.reason.startswith("the calls with unknown paths are older than the intention")
