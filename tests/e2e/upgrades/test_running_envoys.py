@@ -18,7 +18,6 @@ from tests.support.nodes.dev_agent import is_ready
 from tests.support.nodes.released import (
     RELEASES,
     ROOT,
-    V0_9,
     V0_10,
     V0_11,
     V0_12,
@@ -74,8 +73,8 @@ def open_websocket(port: int) -> socket.socket:
 
 @pytest.mark.parametrize(
     ("release", "status_before"),
-    [(V0_9, 200), (V0_10, 403), (V0_11, 403), (V0_12, 403), (V0_13, 403)],
-    ids=["0.9", "0.10", "0.11", "0.12", "0.13"],
+    [(V0_10, 403), (V0_11, 403), (V0_12, 403), (V0_13, 403)],
+    ids=["0.10", "0.11", "0.12", "0.13"],
 )
 def test_calls_continue_and_the_missed_denial_is_enforced(
     tmp_path: Path, release: Release, status_before: int

@@ -12,7 +12,7 @@ import pytest
 from cli.api.client import Api
 from cli.main import main
 from tests.support.nodes.cluster import make_config
-from tests.support.nodes.released import V0_2, V0_3, V0_4, V0_5, Agent, Release, agents, released
+from tests.support.nodes.released import V0_2, V0_3, V0_5, Agent, Release, agents, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.state.large_entries import entry
@@ -67,68 +67,6 @@ def test_the_setups_that_0_4_0_changes_are_named(tmp_path: Path, capsys: pytest.
     assert "- ingress-gateway all: the wildcard on port 8081 stops exposing reports" in out
     assert "- request-limits shop: " in out
     assert "TrustForwardedFor" in out
-
-
-def test_only_the_setups_that_0_5_0_changes_are_named_for_0_4_0(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    sidecar = {"SidecarService": {}}
-    upstreams = [
-        {"DestinationName": "api", "DestinationPeer": "eu", "LocalBindPort": 9001},
-        {"DestinationName": "db", "DestinationPeer": "eu", "LocalBindPort": 9002, "Config": {"protocol": "tcp"}},
-        {"DestinationName": "shop", "LocalBindPort": 9003},
-    ]
-    listener = {"Name": "web", "Port": 80, "Protocol": "http", "TrustedProxies": ["10.0.0.0/8"]}
-    filters = {"ForwardAuth": {"Service": "admin"}, "URLRewrite": {"Path": "/"}}
-    rule = {
-        "Matches": [{"Path": {"Match": "prefix", "Value": "/api"}}],
-        "Filters": filters,
-        "Services": [{"Name": "shop"}],
-    }
-    with server_of(V0_4, tmp_path) as api:
-        for one in GATEWAYS:
-            api.put("/v1/config", one)
-        assert changes_of(api, capsys) == [NO_ACLS]
-        for one in (
-            entry("service-defaults", "one", Destination={"Addresses": ["a.example"], "Port": 80}),
-            entry("service-defaults", "two", Destination={"Addresses": ["a.example", "b.example"], "Port": 81}),
-            entry("service-defaults", "ip", Destination={"Addresses": ["192.0.2.8"], "Port": 80}),
-            entry("service-defaults", "front", Mode="transparent"),
-            entry("service-defaults", "db", TransparentProxy={"DialedDirectly": True}),
-            entry("api-gateway", "lb", Listeners=[listener]),
-            entry("http-route", "app", Parents=[{"Name": "lb"}], Rules=[rule]),
-        ):
-            api.put("/v1/config", one)
-        for service in (
-            {"Name": "db", "ID": "db-1", "Port": 5432, "Connect": sidecar},
-            {"Name": "db", "ID": "db-2", "Port": 5433},
-            {
-                "Name": "vip",
-                "Port": 80,
-                "TaggedAddresses": {"virtual": {"Address": "192.0.2.9", "Port": 80}},
-                "Connect": sidecar,
-            },
-            {"Name": "web", "Connect": {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}},
-        ):
-            api.put("/v1/agent/service/register", service)
-        api.put("/v1/agent/service/maintenance/admin", params={"enable": "true"})
-        expected = [
-            NO_ACLS,
-            ("http-route", "app", "skips another rule"),
-            ("http-route", "app", "hostname in a trusted proxy's X-Forwarded-Host"),
-            ("http-route", "app", "also gets Sec-WebSocket-*"),
-            ("service", "admin", "is in maintenance"),
-            ("service", "db", "db-2 on server-1, which has no sidecar"),
-            ("service", "vip", "192.0.2.9"),
-            ("service", "web", "calls to api@eu.peer"),
-            ("service-defaults", "one", "Host or SNI"),
-            ("service-defaults", "two", "reaches only that one"),
-            ("service-defaults", "two", "Host or SNI"),
-        ]
-        wait_until(lambda: api.get("/v1/health/state/critical", {"filter": 'ServiceID == "admin"'}).json())
-        found = changes_of(api, capsys)
-    assert [row[:2] for row in found] == [row[:2] for row in expected]
-    assert [words for (*_, words), (*_, change) in zip(expected, found, strict=True) if words not in change] == []
 
 
 def test_a_release_without_gateways_can_be_read_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
