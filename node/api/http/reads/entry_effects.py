@@ -13,7 +13,7 @@ from node.observability.traffic.decisions import Rules
 from node.observability.traffic.entry_changes import EntryChange, EntryDoubts
 from node.observability.traffic.merge import seen_pair
 from node.observability.traffic.proposal import Proposal
-from node.observability.traffic.recent_calls import is_recent, recent_requests
+from node.observability.traffic.recent_calls import is_recent, requests_since
 from node.observability.traffic.simulate import DEPENDS, Effect, Evidence
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import WILDCARD
@@ -70,7 +70,8 @@ def _of_pair(doubts: EntryDoubts, pair: RememberedPair, since: float, *, is_open
     names = pair.source, pair.destination
     if reason := next(doubts.of_pair(*names, pair.protocol), ""):
         yield Effect(*names, DEPENDS, "", "", pair.calls, seen["LastCall"], reason)
-    for row in recent_requests(seen, since) or [{"Method": "", "Path": "", "LastSeen": seen["LastCall"]}]:
+    unknown = {"Method": "", "Path": "", "LastSeen": seen["LastCall"]}
+    for row in requests_since(seen, since) if seen["Requests"] else [unknown]:
         path = row.get("Pattern") or row["Path"]
         if reason := next(doubts.of_request(*names, row["Method"], path), ""):
             yield Effect(*names, DEPENDS, row["Method"], path, pair.calls, row["LastSeen"], reason)
