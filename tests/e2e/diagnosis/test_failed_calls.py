@@ -179,7 +179,7 @@ async def test_a_job_is_a_problem_only_if_it_has_failed(mesh: SmallMesh, command
     if command == "true":
         await mesh.healthy()
     else:
-        await mesh.problem("job cannot reach its upstreams")
+        await mesh.problem("job.*the command has exited with status 1")
 
 
 async def test_a_check_that_was_only_declared_passing_counts_as_starting(mesh: SmallMesh) -> None:
