@@ -54,12 +54,12 @@ class SafePlan:
     def unused_permissions(self, rows: Sequence[Row]) -> Iterator[tuple[Row, list[Mapping[str, Any]]]]:
         """Yield each stored intention that stays among the ``rows``, with the permissions that no call has used."""
         staying = {row.name: row.fields for row in rows}
-        stored = {row.id: row for row in self.stored if staying.get(row.name) == row.fields}
+        stored = {row.id: row for row in self.stored if _keeps_permissions(row, staying.get(row.name, {}))}
         candidates = (item for item in self._current if item.id in stored)
         unused = [(stored[row.id], at) for row, at in unused_permissions(self._seen, candidates, self.since)]
         if not unused or self._is_older_agent or self._seen.get("Unchecked"):
             return
-        doubts = self._doubts([Change(row, _without(row, positions)) for row, positions in unused])
+        doubts = self._doubts([Change(row, _without(row, staying[row.name], at)) for row, at in unused])
         for row, positions in unused:
             if not doubts or not (_is_for(set(doubts), row) or _destination(row) == WILDCARD):
                 yield row, [row.fields["Permissions"][position] for position in positions]
@@ -111,8 +111,14 @@ def _is_for(services: set[str], row: Row) -> bool:
     return WILDCARD in services or _destination(row) in services
 
 
-def _without(row: Row, positions: Sequence[int]) -> Row:
-    permissions = [item for position, item in enumerate(row.fields["Permissions"]) if position not in positions]
+def _keeps_permissions(row: Row, planned: Mapping[str, Any]) -> bool:
+    """Whether the ``planned`` fields begin with the row's permissions."""
+    permissions = row.fields.get("Permissions", [])
+    return bool(planned.get("Permissions", [])[: len(permissions)] == permissions)
+
+
+def _without(row: Row, planned: Mapping[str, Any], positions: Sequence[int]) -> Row:
+    permissions = [item for position, item in enumerate(planned["Permissions"]) if position not in positions]
     if permissions:
-        return dataclasses.replace(row, fields={**row.fields, "Permissions": permissions})
+        return dataclasses.replace(row, fields={**planned, "Permissions": permissions})
     return dataclasses.replace(row, fields={"Action": "deny"})

@@ -117,13 +117,14 @@ def _merged(
 ) -> tuple[Permission, ...]:
     """Return the permissions of a learned intention. ``current`` apply now, and may be those of a wildcard.
 
-    If all of them are plain allows and every request is known, only the patterns in use are kept. Otherwise all are
-    kept, ahead of the learned ones.
+    All are kept, ahead of the learned ones. But if those of a wildcard are plain allows and every request is known,
+    only the regexes in use are copied.
     """
     requests = recent_requests(pair, since)
     named = list(filter(_can_be_allowed, requests))
-    if named and len(named) == len(requests) and all(item.action == ALLOW and item.jwt is None for item in current):
-        patterns = [item for item in current if item.http.path_regex or (is_own and not item.http.path_exact)]
+    is_replaceable = all(not is_own and item.action == ALLOW and item.jwt is None for item in current)
+    if named and len(named) == len(requests) and is_replaceable:
+        patterns = [item for item in current if item.http.path_regex]
         used = _possibly_used(_rule_of(patterns), named)
         learned = _extended([patterns[position] for position in sorted(used)], named)
         if len(learned) <= PERMISSIONS_MAX:
@@ -148,11 +149,11 @@ def _denies(intention: Intention) -> bool:
 
 
 def _extended(kept: Sequence[Permission], requests: Iterable[Mapping[str, Any]]) -> tuple[Permission, ...]:
-    """Add permissions for the requests that the ``kept`` ones do not allow. The result may have too many."""
+    """Add permissions for the requests that the ``kept`` ones leave undecided. The result may have too many."""
     rule = _rule_of(kept)
     methods: dict[HTTPMatch, set[str]] = {}
     for request in sorted(requests, key=_path_of):
-        if not _always_allows(reduced(rule, request["Method"], _path_of(request))):
+        if not _always_decides(reduced(rule, request["Method"], _path_of(request))):
             methods.setdefault(_match_of(_path_of(request)), set()).add(request["Method"])
     matches = [replace(match, methods=tuple(sorted(used))) for match, used in methods.items()]
     if len(kept) + len(matches) > PERMISSIONS_MAX:
@@ -161,8 +162,8 @@ def _extended(kept: Sequence[Permission], requests: Iterable[Mapping[str, Any]])
     return (*kept, *(item for item in added if item not in kept))
 
 
-def _always_allows(rule: Rule) -> bool:
-    return all(item.allows and not item.jwts for item in rule) and any(item.http == EVERY_REQUEST for item in rule)
+def _always_decides(rule: Rule) -> bool:
+    return any(item.http == EVERY_REQUEST for item in rule)
 
 
 def _path_of(request: Mapping[str, Any]) -> str:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 
+from cli.commands.intentions.safe_plan import SafePlan
 from node.observability.traffic.learn import learned_intentions, left_out, unused_permissions
 from node.observability.traffic.merge import time_text
 from proxy.authz import Request, compile_policy
-from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.predictions import CALLS_SINCE_HEADER
 from raftstate.state.intentions import PERMISSIONS_MAX
 from tests.support.traffic.observed import NOW, pair
 
@@ -78,7 +82,7 @@ def test_deny_intentions_and_sufficient_permissions_are_kept() -> None:
     assert found == [denied, narrow, Intention("web", "db", action="allow")]
     audited = seen(pair("web", "api", ("GET", "/v2"), LastAudited=time_text(NOW)))
     (learned,) = learned_intentions(audited, (narrow,), HOUR_AGO)
-    assert short([learned]) == [("web", "api", [("/v2", ("GET",))])], "the audit has shown that they are too narrow"
+    assert learned.permissions == (*narrow.permissions, allowing("/v2")), "an audited request is added"
 
 
 def test_intentions_for_services_that_do_not_count_calls_stay() -> None:
@@ -112,7 +116,7 @@ def test_denials_and_jwt_requirements_are_preserved(
     held = Intention(source, "api", permissions=(guard,), jwt=JWT)
     (learned,) = learned_intentions(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
     assert (learned.permissions[0], learned.jwt) == (guard, JWT)
-    assert len(learned.permissions) == (3 if len(requests) == 2 else 1)
+    assert learned.permissions[1:] == ((allowing("/new"),) if len(requests) == 2 else ())
 
 
 def test_a_new_source_needs_the_jwt_that_all_others_need() -> None:
@@ -201,3 +205,35 @@ def test_each_omission_has_a_reason(fields: dict[str, Any], expected: str) -> No
     calls = seen(audited("", "/new"))
     learned = learned_intentions(calls, [Intention("web", "api", **fields)], HOUR_AGO)
     assert any(expected in reason for _, reason in left_out(calls, learned, HOUR_AGO))
+
+
+def test_a_denied_request_gets_no_permission() -> None:
+    held = Intention("web", "api", permissions=(Permission("deny", HTTPMatch(path_prefix="/admin")),))
+    calls = seen(audited("/admin/x"))
+    assert learned_intentions(calls, [held], HOUR_AGO) == [held]
+    assert list(left_out(calls, [held], HOUR_AGO)) == [("web => api", "a permission denies GET /admin/x")]
+
+
+@pytest.mark.parametrize(
+    "http", [HTTPMatch(path_prefix="/admin", header=(HeaderMatch("x-guest", present=True),)), HTTPMatch("/admin/7")]
+)
+def test_requests_that_are_only_partly_denied_are_learned(http: HTTPMatch) -> None:
+    held = Intention("web", "api", permissions=(Permission("deny", http),))
+    calls = seen(folded("web", "/admin/{n}") | {"LastAudited": time_text(NOW)})
+    (learned,) = learned_intentions(calls, [held], HOUR_AGO)
+    assert learned.permissions == (*held.permissions, allowing(path_regex="/admin/[0-9]+"))
+
+
+def test_unused_permissions_are_kept_and_named_when_a_request_is_added(monkeypatch: pytest.MonkeyPatch) -> None:
+    held = Intention("web", "api", id="1", permissions=(allowing("/health"), allowing(path_prefix="/monthly/")))
+    api = Mock()
+    api.intentions.all().rows.return_value = [msgspec.to_builtins(held)]
+    api.mesh.simulate.return_value = Mock(headers={CALLS_SINCE_HEADER: "all"}, json=list)
+    monkeypatch.setattr("cli.commands.intentions.safe_plan.entry_jwts", lambda _: [])
+    plan = SafePlan(api, seen(audited("/health", "/fresh")), 3600)
+    plan.since = HOUR_AGO
+    (row,) = plan.rows(prune=False)
+    health, monthly = plan.stored[0].fields["Permissions"]
+    assert row.fields["Permissions"][:-1] == [health, monthly]
+    assert row.fields["Permissions"][-1]["HTTP"]["PathExact"] == "/fresh"
+    assert [unused for _, unused in plan.unused_permissions([row])] == [[monthly]]
