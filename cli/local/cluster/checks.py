@@ -74,7 +74,7 @@ def name_of(check: dict[str, Any]) -> str:
 def retry_period_s(check: dict[str, Any]) -> float:
     """Return how often to have a check run while its instance starts; 0 to leave it to its own interval.
 
-    The period lets each run finish. A script keeps its interval, because running it may have effects.
+    The period lets each run finish. A script is left to its agent, because running it may have effects.
     """
     from node.agent.checks.runner import FIRST_RUN_MAX_S
 
@@ -86,11 +86,6 @@ def retry_period_s(check: dict[str, Any]) -> float:
 def registration_of(check: dict[str, Any], check_id: str, instance: str) -> dict[str, Any]:
     """Return the request that registers an instance's check again, which makes its agent run it at once."""
     return check | {"ServiceID": instance} | ({} if _parsed(check).check_id else {"CheckID": check_id})
-
-
-def interval_s(check: dict[str, Any]) -> float:
-    """Return the interval of a check from `check_of`; 0 if it has none."""
-    return _parsed(check).interval
 
 
 def current_status(check: dict[str, Any]) -> str:

@@ -227,7 +227,7 @@ def test_permissions_match_by_jwt(sidecars: Sidecars) -> None:
 
 @pytest.mark.parametrize("protocol", ["websocket", "tcp"])
 def test_a_denied_request_cannot_follow_an_upgrade_that_the_app_refuses(sidecars: Sidecars, protocol: str) -> None:
-    sidecars.permit([rules("deny", PathPrefix="/admin")], "/after")
+    sidecars.permit([rules("deny", PathPrefix="/admin")], f"/{protocol}")  # a mark that no other test waits for
     upgrade = f"GET / HTTP/1.1\r\nhost: site\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n\r\n"
     for kind, caller in sidecars.callers("caller-0").items():
         with caller.connect() as stream, contextlib.suppress(OSError):

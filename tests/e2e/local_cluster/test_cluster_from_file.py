@@ -117,7 +117,7 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
 
 
-def test_a_check_with_a_long_interval_does_not_delay_a_start_unless_it_is_a_script(project):
+def test_a_check_with_a_long_interval_does_not_delay_a_start(project):
     (project.directory / "app.sh").write_text(f"sleep 2; exec {sys.executable} {ROOT / 'examples/echo_server.py'}")
     service = '[services.{}]\ncommand = "sh app.sh"\nport = 1\ncheck = {{ {}, interval = "1h" }}\n'
     file = project.directory / "mesh.toml"
@@ -128,10 +128,11 @@ def test_a_check_with_a_long_interval_does_not_delay_a_start_unless_it_is_a_scri
     project.run("cluster", "down")
     project.run("cluster", "up")
 
-    script = f'args = ["sh", "-c", "echo run >>{project.directory}/runs; exit 2"]'
-    file.write_text(file.read_text() + service.format("job", script) + 'ready_timeout = "15s"')
-    assert "so shorten the interval" in project.run(*up, code=1).stderr
-    assert (project.directory / "runs").read_text() == "run\n"
+    runs = project.directory / "runs"
+    script = f'args = ["sh", "-c", "echo run >>{runs}; test $(wc -l <{runs}) -gt 5 || exit 2"]'
+    file.write_text(file.read_text() + service.format("job", script))
+    project.run(*up)
+    assert runs.read_text() == "run\n" * 6, "it keeps its interval once it passes"
 
 
 def app_of(instance):
