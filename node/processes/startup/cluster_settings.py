@@ -81,6 +81,8 @@ class SettingsFollower:
 
     def own_values(self) -> dict[str, str]:
         """Return the values in the node's files that take precedence over the cluster's."""
+        if not self._installation.is_loaded:
+            return {}
         local = self._installation.local
         values = shared_values(local.cluster, local.node)
         return {key: value for key, value in values.items() if is_overridden(local, key, self.settings)}
