@@ -110,7 +110,7 @@ def without_unused_fields(value: Any, since_level: int = 1) -> Any:
     return {
         field.encode_name: without_unused_fields(item, since_level)
         for field, item in items
-        if levels.get(field.name, 0) < since_level or item != _default(field)
+        if item is not msgspec.UNSET and (levels.get(field.name, 0) < since_level or item != _default(field))
     }
 
 

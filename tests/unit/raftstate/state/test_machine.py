@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from raftstate.errors import SnapshotDamaged
+from raftstate.model.rows.catalog import Node, ServiceInstance, ServiceProxy
+from raftstate.model.rows.ports import ServicePort
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import kv, requests
@@ -226,3 +228,15 @@ def test_an_invalid_query_lists_the_valid_options() -> None:
         with pytest.raises(ValueError, match=told) as error:
             run_query(log.machine.store, name, params)
         assert name == "intentions.match" or isinstance(error.value, BadQuery)
+
+
+def test_the_digest_covers_a_sidecar_whose_named_ports_have_no_virtual_port() -> None:
+    digests = set()
+    for port in (80, 81):
+        ports = (ServicePort("http", port, default=True),)
+        proxy = ServiceProxy("web", local_service_port=port, local_service_ports=ports)
+        sidecar = ServiceInstance("n1", "sidecar", "sidecar", kind="connect-proxy", port=21000, proxy=proxy)
+        log = Log()
+        log.do(c.CatalogRegister(Node("n1", "10.0.0.1"), sidecar))
+        digests.add(log.machine.digest())
+    assert len(digests) == 2
