@@ -10,8 +10,6 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftstate.entries import KINDS
-from raftstate.entries.schema import type_info_of
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
@@ -23,7 +21,7 @@ from raftstate.state.machine import StateMachine
 from raftstate.state.txn_messages import REWORDED_AT_LEVEL
 from tests.support.nodes.released import DIGEST_FUNCTION, RELEASES, command, released
 from tests.support.state import commands as state_commands
-from tests.support.state.random_config import NAMES, Generator, example_entries
+from tests.support.state.random_config import configuration_log
 
 LEVEL = RELEASES[-1].level
 REPLAY = f"""{DIGEST_FUNCTION}
@@ -64,20 +62,6 @@ def assert_same_states(release: subprocess.Popen[str], log: list[c.Command], *, 
     for index, (one, entry, digest) in enumerate(zip(log, entries, digests, strict=True), 1):
         applied = machine.apply(index, entry)
         assert machine.digest() == digest, f"{one}: {applied.refusal or 'accepted'}"
-
-
-def configuration_log(seed: int) -> Iterator[c.Command]:
-    """Write entries of all kinds, which often refer to each other, among intentions and deletions."""
-    generator = Generator(seed, ("web", "gateway", NAMES[seed % len(NAMES)]))
-    entries = example_entries()
-    yield c.SetConfigEntry("proxy-defaults", "global", entries["proxy-defaults"])
-    for _ in range(200):
-        kind = generator.random.choice(list(entries))
-        name = KINDS[kind].only_name or generator.name()
-        varied = generator.value(type_info_of(KINDS[kind].schema), entries[kind])
-        writes = (c.SetConfigEntry(kind, name, entries[kind]), c.SetConfigEntry(kind, name, varied))
-        others = (c.DeleteConfigEntry(kind, name), generator.intention(), generator.intentions_entry())
-        yield generator.random.choice((*writes, *writes, *others))
 
 
 def test_random_commands_give_the_same_state() -> None:

@@ -29,6 +29,10 @@ class Release(NamedTuple):
     """The highest feature level that its servers know."""
     reported_version: str
 
+    @property
+    def version(self) -> str:
+        return self.reported_version
+
 
 V0_1 = Release("7c9ef9a", 0, "0.1.0")
 V0_2 = Release("0ee5e60", 0, "0.1.0")
@@ -43,6 +47,7 @@ V0_10 = Release("32b421d57", 8, "0.10.0")
 V0_11 = Release("6b23f5ef1", 9, "0.11.0")
 V0_12 = Release("7e15043c7", 9, "0.12.0")
 V0_13 = Release("59b8ca895", 9, "0.13.0")
+PREVIOUS = V0_13
 RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12, V0_13)
 """The releases from which a rolling upgrade is tested, oldest first."""
 LOWER_LEVEL_RELEASES = tuple(release for release in RELEASES if release.level < LEVEL)

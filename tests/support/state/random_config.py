@@ -153,3 +153,17 @@ def example_entries() -> dict[str, dict[str, Any]]:
     examples["acme-certificate"] |= {"TermsAgreed": True}
     examples["request-tests"] |= {"Until": "2020-01-01T00:00:00Z"}
     return examples
+
+
+def configuration_log(seed: int) -> Iterator[c.Command]:
+    """Write entries of all kinds, which often refer to each other, among intentions and deletions."""
+    generator = Generator(seed, ("web", "gateway", NAMES[seed % len(NAMES)]))
+    entries = example_entries()
+    yield c.SetConfigEntry("proxy-defaults", "global", entries["proxy-defaults"])
+    for _ in range(200):
+        kind = generator.random.choice(list(entries))
+        name = KINDS[kind].only_name or generator.name()
+        varied = generator.value(type_info_of(KINDS[kind].schema), entries[kind])
+        writes = (c.SetConfigEntry(kind, name, entries[kind]), c.SetConfigEntry(kind, name, varied))
+        others = (c.DeleteConfigEntry(kind, name), generator.intention(), generator.intentions_entry())
+        yield generator.random.choice((*writes, *writes, *others))
