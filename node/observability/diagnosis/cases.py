@@ -54,7 +54,6 @@ class Case(StrEnum):
     NO_TOKEN = "no-token"  # noqa: S105 - a reason code
     SILENT = "silent"
     LOCAL_SILENT = "local-silent"
-    NEEDS_UPGRADE = "needs-upgrade"
     OTHER_PORT = "other-port"
 
     # Which intention denies the calls

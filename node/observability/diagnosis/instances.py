@@ -73,8 +73,6 @@ class InstanceStatus(Wire, frozen=True):
     """Callees only: why the caller's sidecar has ejected it."""
     outlier_reason: str = ""
     """Callees only: how it does worse than the others, as the caller's sidecar measures it."""
-    jwt_error: str = ""
-    """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     probe: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
     cluster: str = ""
@@ -90,8 +88,6 @@ class InstanceStatus(Wire, frozen=True):
     """Whether its node has no agent, so that other agents run its health checks."""
     uses_envoy: bool = False
     """Whether its sidecar is Envoy."""
-    is_local_only: bool = False
-    """Whether its sidecar or agent runs an older release, which makes and accepts no calls between clusters."""
     namespace_flags: tuple[str, ...] = ()
     """The flags with which its sidecar puts the app in a network namespace."""
     linked_gateways: tuple[str, ...] = ()

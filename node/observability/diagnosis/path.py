@@ -34,7 +34,7 @@ class Verdict(Wire, frozen=True):
     """Whether the intention has L7 permissions, which are evaluated for each request."""
     reason: str = ""
     needs_token: bool = False
-    """Whether the intention requires a JWT. Sidecars of an older release reject such requests."""
+    """Whether the intention requires a JWT."""
     audited: bool = False
     """Whether the service is in audit mode, which allows calls that the intentions deny."""
     service: str = ""

@@ -26,7 +26,6 @@ from node.observability.diagnosis.rules.processes import processes, with_process
 from node.observability.diagnosis.rules.streaks import concerns, streak_findings
 from node.observability.diagnosis.rules.targets import dialed_pods, dropped_datagrams
 from node.observability.traffic.merge import time_text
-from node.observability.traffic.snapshot import Traffic
 from raftstate.entries.ingress_paths import IngressPath
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.observations import INBOUND, FailureStreak
@@ -216,23 +215,8 @@ def _concerns(path: Path, streak: FailureStreak) -> bool:
     return concerns(streak, method, target if streak.direction == INBOUND else path.sent_target or target)
 
 
-def with_older_proxies(path: Path, traffic: Traffic) -> Path:
-    """Mark the instances that cannot make or accept these calls between clusters, and list such callers last."""
-    if not any(item.cluster for item in (*path.callers, *path.callees)):
-        return path
-    # Only an older agent omits ``connected``.
-    older = {proxy.key for proxy in traffic.proxies if proxy.connected is None or proxy.needs.local_only}
-
-    def marked(instances: Iterable[InstanceStatus]) -> list[InstanceStatus]:
-        return [replace(item, is_local_only=item.key in older) for item in instances]
-
-    if path.is_remote:
-        return replace(path, callers=tuple(sorted(marked(path.callers), key=lambda item: item.is_local_only)))
-    return replace(path, callees=tuple(marked(path.callees)))
-
-
 def _only_node(path: Path, cluster: str, instance: str) -> str:
-    """Return the node of the callee with this ID; empty if several have it. Proxies up to 0.6.0 report no node."""
+    """Return the node of the callee with this ID; empty if several have it. ACLs may hide an ejection's node."""
     nodes = {callee.node for callee in path.callees if (callee.cluster, callee.id) == (cluster, instance)}
     return nodes.pop() if len(nodes) == 1 else ""
 
@@ -240,7 +224,6 @@ def _only_node(path: Path, cluster: str, instance: str) -> str:
 def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
     """Add what the agents and proxies report about the path's instances."""
     evidence = diagnosis.evidence
-    path = with_older_proxies(path, evidence.traffic)
     callers = rules.proxies_of(evidence, path.callers)
     clocks = {item.subject.node: item.args["output"] for item in diagnosis.findings if item.code is CLOCK_SKEW}
     ejected = {}
@@ -253,16 +236,12 @@ def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
             continue
         text = f"ejected by a sidecar of {path.source} until {time_text(item.until)[11:19]}: {item.reason}"
         ejected[key] = f"{text}; {ejection(evidence, path.source, item).remedy}" if item.cause else text
-    no_jwts = {proxy.key for proxy in evidence.traffic.proxies if proxy.is_older and path.verdict.needs_token}
     callees = (
         replace(
             callee,
             clock_warning=clocks.get(callee.node, ""),
             ejection_reason=ejected.get((callee.cluster, *callee.key), callee.ejection_reason),
             outlier_reason=worse.get((callee.cluster, *callee.key), ""),
-            jwt_error="its sidecar runs an older release, which cannot verify JWTs"
-            if callee.key in no_jwts
-            else callee.jwt_error,
         )
         for callee in path.callees
     )
@@ -377,8 +356,6 @@ def _problems_of(instance: InstanceStatus, reported_cause: str) -> Iterator[str]
     yield instance.agent_error
     yield instance.sidecar_error
     yield instance.revocation
-    if instance.is_local_only:
-        yield codes.LOCAL_ONLY
     yield instance.hang_evidence
     if instance.cluster and instance.maintenance_check is not None:
         yield "it is in maintenance mode"
@@ -387,7 +364,6 @@ def _problems_of(instance: InstanceStatus, reported_cause: str) -> Iterator[str]
     yield instance.check_error
     if instance.alias_error:
         yield f"it is held back: {instance.alias_error}"
-    yield instance.jwt_error
     if (probe := instance.probe) is not None:
         is_callers_fault = probe.cause in ("no-descriptors", CALLER_HUNG)
         if not probe.cause:

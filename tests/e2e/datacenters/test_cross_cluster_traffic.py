@@ -9,11 +9,7 @@ from pathlib import Path
 import pytest
 
 from node.server.mesh_ca import authority as ca
-from proxy.control import stream
 from raftstate.clock import utc_now
-from raftstate.model.proxy.sidecar_headers import (
-    CAPABILITY_HEADERS,
-)
 from tests.support.datacenters.status import advised, lictor
 from tests.support.diagnosis.advice import Advice
 from tests.support.nodes.federation import federation
@@ -143,32 +139,6 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(
         assert await web.call("api") == "api@dc2"
         await poll(roots_after_retiring, lambda count: count == 1)
         await web.until_reply("api", "api@dc2")
-
-
-async def test_an_older_sidecar_fails_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "CAPABILITY_HEADERS", CAPABILITY_HEADERS | {"clusters": "X-Unknown"})
-    async with federation(tmp_path) as fed, AsyncExitStack() as stack:
-        dc1, dc2 = fed["dc1"], fed["dc2"]
-        await allow(dc2, "web", "api")
-        await Workload(stack, dc2, "api").start()
-        web = await Workload(stack, dc1, "web").start("api@dc2")
-        expected = "cannot call api in datacenter dc2; rejects calls from datacenter dc2"
-        await poll(lambda: lictor(dc1, "sidecars"), lambda text: expected in text)
-        assert (await web.call("api"), web.config.linked_trust) == ("", ())
-        for datacenter, source, destination in ((dc1, "web", "api@dc2"), (dc2, "web@dc1", "api")):
-            why = await datacenter.get(f"/v1/mesh/why?source={source}&destination={destination}")
-            assert (why["Cause"], "older release" in why["Text"]) == ("sidecar", True), source
-
-        # It registers the upstreams that it has read again, without their clusters.
-        await allow(dc1, "cron", "api")
-        await Workload(stack, dc1, "api").start()
-        proxy = {"Upstreams": [{"DestinationName": "api", "Datacenter": "dc2", "LocalBindPort": 0}]}
-        sidecar = {"Name": "cron-sidecar-proxy", "ID": "cron-1-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
-        proxy_of = {"DestinationServiceName": "cron", "DestinationServiceID": "cron-1"}
-        await dc1.put("/v1/agent/service/register", {**sidecar, "Proxy": {**proxy, **proxy_of}})
-        cron = await Workload(stack, dc1, "cron").start("api")
-        assert "cannot call api in datacenter dc2" in cron.config.upstreams[0].error
-        assert await cron.call("api") == ""
 
 
 async def test_a_remote_service_is_not_mistaken_for_a_local_one(tmp_path: Path) -> None:

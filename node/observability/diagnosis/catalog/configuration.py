@@ -136,7 +136,6 @@ LISTENER_UNUSABLE = Code(
     "listener-unusable", "route", STOPPED,
     _LISTENER + " has no usable routes: {error}",
     "correct the entries that the error mentions: " + READ_ENTRY,
-    {Case.NEEDS_UPGRADE: "upgrade the gateway and its agent on {node}: docs/tasks/rolling-upgrade.md"},
 )
 LISTENER_BLOCKED = Code(
     "listener-blocked", "port", STOPPED,

@@ -273,18 +273,9 @@ REDIRECTION_INCOMPLETE = Code(
 REDIRECTION_UNVERIFIED = Code(
     "redirection-unverified", "unknown", UNVERIFIED, "the redirection rules of {instances} have not been checked"
 )
-SETTINGS_NOT_APPLIED = Code(
-    "settings-not-applied", "older", WARNING,
-    "{settings}: not applied by {instance}, which runs an older release of Lictor",
-    "upgrade that host, and restart its sidecars",
-)
 PROXIES_DISCONNECTED = Code(
     "proxies-disconnected", "unknown", NOTE,
     "the proxies of {names} are not verified: no process is connected to the agent",
-)
-AGENTS_TOO_OLD = Code(
-    "agents-too-old", "unknown", NOTE,
-    "the upstreams and listeners on {names} are not verified: an older release does not report them",
 )
 REPORTS_PENDING = Code(
     "reports-pending", "unknown", NOTE,
@@ -292,7 +283,7 @@ REPORTS_PENDING = Code(
 )
 FAILURES_NOT_REPORTED = Code(
     "failures-not-reported", "unknown", NOTE,
-    "the proxies of {names} do not report all of their failures: they are Envoy or an older release",
+    "the proxies of {names} do not report all of their failures: they are Envoy",
 )
 PERMISSIVE = Code(
     "permissive-mtls", "warning", NOTE,

@@ -22,7 +22,6 @@ from node.observability.diagnosis.catalog.instances import (
 )
 from node.observability.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, WARNING, Code
 
-LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
 _CHAIN = "lictor config chain {chain!q}"
 _REGISTER = "on its host: lictor services register -name {service!q} -port PORT"
 _CREATE = "lictor intentions create -from {caller!q} -to {target!q}"
@@ -69,15 +68,6 @@ ENVOY_TO_EXTERNAL = Code(
     "envoy-to-external-service", "upstream", STOPPED,
     "the sidecar of {source} is Envoy, which cannot reach external services",
     "replace it with the built-in sidecar: lictor connect proxy -sidecar-for {id!q}",
-)
-SIDECAR_LOCAL_ONLY = Code(
-    "sidecar-local-only", "sidecar", STOPPED,
-    "{instance}: " + LOCAL_ONLY, "upgrade Lictor on {node}, and restart the agent and the sidecar",
-)
-AUTHZ_UNSUPPORTED = Code(
-    "external-authz-unsupported", "sidecar", STOPPED,
-    "{instance} rejects all calls, because its sidecar or agent is too old for {extension}",
-    "upgrade Lictor on {node}, and restart the agent and the sidecar",
 )
 NO_GATEWAY_ROUTE = Code(
     "no-gateway-route", "route", STOPPED,
@@ -134,11 +124,6 @@ DENIED_BY_PERMISSIONS = Code(
     "add a permission to it: lictor intentions get {pair!q}",
     {Case.DENY_PERMISSION: "if that is not intended, change the permission: lictor intentions get {pair!q}"},
 )
-JWT_UNSUPPORTED = Code(
-    "jwt-unsupported", "denied", REFUSED,
-    "{instance} rejects requests because intention {intention} requires a JWT: {error}",
-    "upgrade Lictor on {node}, and restart the sidecar",
-)
 
 CLUSTER_NOT_TRUSTED = Code("cluster-not-trusted", "certificate", STOPPED, NOT_LINKED, CHECK_LINK)
 REMOTE_CALLER_REVOKED = Code(
@@ -194,7 +179,7 @@ PROBE_CERTIFICATE = Code(
 PROBE_REMOTE_CERTIFICATE = Code(
     "probe-remote-certificate", "certificate", STOPPED,
     "{source} does not accept the certificate of {instance}: {error}",
-    "restart its sidecar if that runs an older release: lictor sidecars", explained_by=_BY_CLOCK,
+    "check the link to its cluster, which delivers the root certificates: lictor status", explained_by=_BY_CLOCK,
 )
 PROBE_REMOTE_DISTRUSTS = Code(
     "probe-remote-distrusts", "certificate", STOPPED, _NOT_ACCEPTED,

@@ -17,8 +17,6 @@ from node.observability.diagnosis.rules import EXPIRY_WARNING_S, complete_rule, 
 from node.observability.diagnosis.rules.processes import with_process
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.snapshot import ProxyState
-from raftstate.entries.kinds.request_limits import REQUEST_LIMITS
-from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.proxy.permissive import merged_callers
 from raftstate.model.proxy.redirection import LOOP, MISSING, UNVERIFIED
 from raftstate.model.proxy.sidecar_facts import DownReason
@@ -362,20 +360,11 @@ def wrong_redirection(proxy: ProxyState) -> Finding | None:
 
 @rule
 def proxy_errors(evidence: Evidence) -> Iterator[Finding]:
-    """The errors that proxies report, and the settings that those of an older release ignore without one."""
+    """The errors that proxies report."""
     for proxy in evidence.traffic.proxies:
         args: dict[str, Any] = _of(proxy) | {"object": ""}
-        service = proxy.service
         if proxy.error or not proxy.ready:
             yield configuration.PROXY_ERROR(error=one_line(proxy.error) or "it is not ready", **args)
-        elif proxy.is_older and proxy.dependencies is None:
-            kinds = [
-                kind for kind in (REQUEST_LIMITS.name, REQUEST_TESTS.name) if (kind, service) in evidence.entries
-            ]
-            if evidence.declared.has_setting("service-defaults", service, "RateLimits"):
-                kinds.insert(0, "RateLimits of service-defaults")
-            if kinds:
-                yield codes.SETTINGS_NOT_APPLIED(settings=[f"{kind} {service!r}" for kind in kinds], **args)
 
 
 @rule
@@ -396,7 +385,7 @@ def external_services(evidence: Evidence) -> Iterator[Finding]:
 
 @complete_rule
 def unobserved(evidence: Evidence) -> Iterator[Finding]:
-    """The proxies that report less detail than this release's proxies do."""
+    """The proxies that report less detail than a running built-in proxy does."""
 
     def services(proxies: Iterable[ProxyState]) -> list[str]:
         return sorted({proxy.service for proxy in proxies})
@@ -406,7 +395,6 @@ def unobserved(evidence: Evidence) -> Iterator[Finding]:
     unreported = [proxy for proxy in connected if proxy.dependencies is not None and not proxy.reports_failures]
     notes = {
         codes.PROXIES_DISCONNECTED: services(proxy for proxy in ready if proxy.connected is False),
-        codes.AGENTS_TOO_OLD: sorted({proxy.node for proxy in connected if proxy.dependencies is None}),
         codes.REPORTS_PENDING: services(proxy for proxy in unreported if proxy.report_pending),
         codes.FAILURES_NOT_REPORTED: services(proxy for proxy in unreported if not proxy.report_pending),
     }

@@ -61,16 +61,6 @@ def test_one_dead_database_is_one_problem() -> None:
     assert one.remedy == "fix the application or its health check: lictor health db"
 
 
-def test_limits_that_an_older_agent_cannot_enforce_are_reported() -> None:
-    rows = [meshes.sidecar("api", node) | {"Configuration": had} for node, had in (("n1", ""), ("n2", "present"))]
-    entries = {("service-defaults", "api"): {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 5}}}}
-    traffic = {"Pairs": [], "Sidecars": rows, "Silent": []}
-    (one,) = found(traffic=traffic, entries=entries)
-    assert (one.cause, one.level, one.service, one.node) == ("older", WARNING, "api", "n1")
-    assert one.text.startswith("RateLimits of service-defaults 'api': not applied by ")
-    assert found(traffic=traffic, entries={("service-defaults", "api"): {"Protocol": "http"}}) == []
-
-
 def test_a_limit_that_rejects_requests_is_reported_with_its_location() -> None:
     text = "web makes too many requests to api: the limit is 10 requests a second in all, by request-limits 'api'."
     why = {"Reason": "limited", "IntentionID": "", "Text": text}

@@ -15,10 +15,8 @@ from node.observability.diagnosis.findings import ObjectState
 from node.observability.diagnosis.objects import object_states
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.snapshot import ProxyState
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.kinds import stored_kinds
 from raftstate.model.proxy.observations import Dependencies, FailureStreak, UpstreamState
-from raftstate.model.proxy.plan import Plan
 from raftstate.model.proxy.sidecar import ProbeResult
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.report import GATEWAY, report, route
@@ -34,9 +32,9 @@ def streak(reason: str, origin: str, status: int, attempts: int = 20) -> Failure
     return FailureStreak(reason, origin, status, "ingress", "web", "edge", "", 20, attempts, 1.0, 11.0, "GET /x")
 
 
-def test_a_working_mesh_is_healthy_and_an_older_sidecar_is_only_a_note() -> None:
+def test_a_working_mesh_is_healthy() -> None:
     found = report()
-    assert (found.is_healthy, found.problems, len(found.notes)) == (True, [], 1)
+    assert (found.is_healthy, found.problems, found.notes) == (True, [], [])
     assert [one.id for one in objects(found)] == [
         "api-gateway/edge",
         "http-route/r",
@@ -82,13 +80,6 @@ def test_a_wildcard_listener_needs_only_services_with_a_sidecar() -> None:
     found = report(entries, services=frozenset(("edge", "shop", "stopped", "stopped-sidecar-proxy", "external")))
     (needs,) = (one.needs for one in objects(found) if one.id == "listener/all/81")
     assert needs == ("service/shop", "service/stopped")
-
-
-def test_a_gateway_that_is_too_old_for_a_listener_is_to_be_upgraded() -> None:
-    error = flat_plan(Plan("/edge/web", port_feature="TLS passthrough")).error
-    (one,) = report(error=error).problems
-    assert one.remedy.startswith("upgrade the gateway and its agent on n1")
-    assert report(error="no such subset").problems[0].remedy.startswith("correct the entries")
 
 
 def test_a_listener_that_its_own_agent_cannot_reach_fails() -> None:
@@ -210,7 +201,7 @@ def test_the_remedy_for_a_protocol_change_says_how_to_fix_it() -> None:
     assert problem.remedy.startswith("restore the previous Protocol in service-defaults shop, or update the clients")
 
 
-@pytest.mark.parametrize(("is_pending", "words"), [(True, "first report"), (False, "Envoy or an older release")])
+@pytest.mark.parametrize(("is_pending", "words"), [(True, "first report"), (False, "they are Envoy")])
 def test_a_sidecar_that_has_just_started_is_not_called_envoy(is_pending: bool, words: str) -> None:
     sidecar = meshes.sidecar("web") | {"Dependencies": {}, "ReportPending": is_pending}
     (note,) = diagnose(meshes.traffic([], [sidecar]), is_complete=True, services=frozenset(("web",))).notes

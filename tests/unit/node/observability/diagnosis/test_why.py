@@ -17,10 +17,9 @@ from node.observability.diagnosis.evidence import Decision
 from node.observability.diagnosis.findings import CAUSES, Reason
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Share, Verdict
-from node.observability.diagnosis.why import instance_problems, with_older_proxies
+from node.observability.diagnosis.why import instance_problems
 from node.observability.traffic.merge import traffic_of
-from node.observability.traffic.snapshot import ProxyState, Traffic
-from raftstate.model.proxy.observations import INBOUND, Dependencies, FailureStreak
+from raftstate.model.proxy.observations import INBOUND, FailureStreak
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import NODE_WARNING, Check
 from tests.support.diagnosis.evidence import diagnose
@@ -107,12 +106,6 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         {"verdict": Verdict(False, ("web", "api"), True, "no permission covers it"), "request": ("GET", "/x")},
         "GET /x is denied by the permissions of intention web => api",
         "intentions get web api",
-    ),
-    (
-        "denied",
-        {"callees": _tried("denied", jwt_error="its sidecar is older"), "verdict": Verdict(True, ("web", "api"))},
-        "api-1 on n2 rejects requests because intention web => api requires a JWT: its sidecar is older",
-        "upgrade Lictor on n2",
     ),
     (
         "clock",
@@ -388,24 +381,6 @@ def test_an_unverified_call_is_not_declared_unblocked(changes: dict[str, Any], u
 def test_the_remedy_for_a_remote_service_is_in_its_cluster(changes: dict[str, Any]) -> None:
     remedy = _explain({"destination": "api@eu.peer", "callees": _api(cluster="peer:eu")} | changes).remedy
     assert ("peer eu" in remedy, "lictor" in remedy) == (True, False)
-
-
-def test_callers_that_support_other_clusters_send_the_probes() -> None:
-    proxies = [
-        ProxyState("web", "old-agent", "n1", True),
-        ProxyState("web", "old-sidecar", "n1", True, dependencies=Dependencies(local_only=True), connected=True),
-        ProxyState("web", "new", "n1", True, dependencies=Dependencies(), connected=True),
-    ]
-    traffic = Traffic(proxies=tuple(proxies))
-    callers = tuple(InstanceStatus(proxy.instance, "n1") for proxy in proxies)
-    facts = Path("web", "api", callers=callers, callees=(InstanceStatus("api-1", "n2", cluster="dc2"),))
-    marked = with_older_proxies(facts, traffic)
-    reports = {"Sidecars": msgspec.to_builtins(proxies)}
-    assert (marked.callers[0].id, explain(facts, traffic=reports).cause) == ("new", "nothing")
-    assert len(instance_problems(marked.callers, "nothing")) == 2
-    assert "older release" in explain(replace(facts, callers=callers[:1]), traffic=reports).text
-    local = replace(facts, callees=(InstanceStatus("api-1", "n2"),))
-    assert with_older_proxies(local, traffic) == local
 
 
 def test_a_root_that_is_not_valid_yet_needs_a_rotation() -> None:
