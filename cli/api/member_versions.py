@@ -13,24 +13,17 @@ if TYPE_CHECKING:
 
 
 UNKNOWN = "unknown"
-EARLY_RELEASES = "0.1.0-0.3.0"
-"""These releases all report 0.1.0, so they cannot be told apart."""
 _ALIVE = 1
 
 
-def display_version(reported: str | None) -> str:
-    """Return a reported version as it is shown to users."""
-    return EARLY_RELEASES if reported == "0.1.0" else reported or UNKNOWN
-
-
 def version_numbers(version: str) -> tuple[int, ...]:
-    """Return the numbers of a version; those of the first one for a range, and zeros if it is unknown."""
+    """Return the numbers of a version; zeros if it is unknown."""
     return (*map(int, re.findall(r"\d+", version)), 0, 0, 0)[:3]
 
 
 def version_of(member: MemberRow) -> str:
     """Return a member's version as it is shown to users."""
-    return display_version(member["Tags"].get("lictor"))
+    return member["Tags"].get("lictor") or UNKNOWN
 
 
 def by_version(members: Iterable[MemberRow]) -> dict[str, list[str]]:

@@ -9,7 +9,7 @@ import datetime
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
+from cli.api.member_versions import UNKNOWN, by_version, mixed_versions
 from cli.commands.check.diagnosis import SEE_STATUS
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.terminal.output import name_list
@@ -40,7 +40,7 @@ ROOT_EXPIRY_WARNING = datetime.timedelta(days=60)
 def agent(agent_self: AgentSelf, installed: str) -> Finding:
     """Evaluate ``/v1/agent/self``. ``installed``: the version of this command."""
     config = agent_self["DebugConfig"]
-    text = f"the agent of {config['NodeName']} responds and runs version {display_version(config['LictorVersion'])}"
+    text = f"the agent of {config['NodeName']} responds and runs version {config['LictorVersion']}"
     if config["LictorVersion"] != installed:
         return Finding(
             "agent", WARNING, f"{text}, but this command is version {installed}", "restart the agent after an upgrade"
@@ -75,9 +75,8 @@ def _versions(rows: Sequence[MemberRow]) -> Finding:
     if warning := mixed_versions(rows):
         return Finding("versions", WARNING, warning, "finish the upgrade, servers first: lictor upgrade -help")
     version = next(iter(by_version(rows)), UNKNOWN)
-    if version in (EARLY_RELEASES, UNKNOWN):
-        text = "all agents run releases before 0.4.0, which cannot be told apart and may be mixed"
-        return Finding("versions", WARNING, text, "upgrade them, servers first: lictor upgrade -help")
+    if version == UNKNOWN:
+        return Finding("versions", WARNING, "no agent reports its version")
     return Finding("versions", OK, f"all agents run {version}")
 
 

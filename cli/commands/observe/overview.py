@@ -6,10 +6,9 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from cli.api.client import Api
-from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version
 from cli.commands.mesh.peering import styled_state
 from cli.errors import UserFacingError
-from cli.terminal.output import Styled, echo, name_list, one_line, print_table
+from cli.terminal.output import Styled, echo, one_line, print_table
 from node.api.client.response import Response
 from node.api.client.subject import Read
 from node.observability.diagnosis.findings import FailingCalls, is_cluster_cause
@@ -61,33 +60,6 @@ def mesh_status(api: Api, *, objects: bool = False) -> Status:
         return cast("Status", {"Error": str(error), "Healthy": False})
 
 
-def is_healthy(status: Status) -> bool:
-    """Whether nothing is failing or unknown. Older agents omit ``Healthy``, so their list of problems is used."""
-    return bool(
-        status["Healthy"]
-        if "Healthy" in status
-        else all(problem["Level"] >= WARNING_LEVEL for problem in status["Troubles"])
-    )
-
-
-def older_agent_warning(api: Api, status: Status) -> str:
-    """Return a warning if the status is from an agent before 0.4.0, which omits ``Healthy``; otherwise empty."""
-    if status.get("Healthy") is not None:
-        return ""
-    try:
-        versions = by_version(api.agent.members().fetch())
-    except UserFacingError:
-        versions = {}
-    upgraded = sorted(
-        name for version, names in versions.items() if version not in (EARLY_RELEASES, UNKNOWN) for name in names
-    )
-    hosts = f" ({name_list(upgraded)})" if upgraded else ""
-    return one_line(
-        "Warning: this agent runs a version older than 0.4.0, whose checks are less complete and can miss an outage. "
-        f"Run `lictor status -check` on a host with an upgraded agent{hosts}, or add -http-addr with its address."
-    )
-
-
 def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for the result of `mesh_status`."""
     if "Error" in status:
@@ -100,12 +72,12 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     yield from problem_lines(status["Troubles"])
     if status.get("Unverified"):
         yield f"The mesh is not verified: {status['Unverified']}.", "yellow"
-    elif not status["Troubles"] and is_healthy(status) and status.get("UnverifiedCalls"):
+    elif not status["Troubles"] and status["Healthy"] and status.get("UnverifiedCalls"):
         yield "No problem was found.", "green"
     elif not status["Troubles"]:
         yield (
             ("All is well.", "green")
-            if is_healthy(status)
+            if status["Healthy"]
             else ("Some objects are not verified: lictor status -all", "yellow")
         )
     if calls := status.get("UnverifiedCalls"):

@@ -9,9 +9,7 @@ from cli.api.outage import missing_leader
 from cli.commands.observe.overview import (
     HIDDEN_SIDECARS,
     NO_SIDECARS,
-    is_healthy,
     mesh_status,
-    older_agent_warning,
     print_datacenter_note,
     print_datacenters,
     print_peerings,
@@ -51,8 +49,7 @@ def status(args: Args) -> int:
         echo(f"Peers:  {', '.join(peers)}")
     mesh = mesh_status(api, objects=args.boolean("all")) if wants_mesh else cast("Status", {})
     if args.boolean("json"):
-        verdict = {"Healthy": is_healthy(mesh)} if wants_mesh else {}
-        print_json({"Leader": leader, "Peers": peers, **mesh, **verdict})
+        print_json({"Leader": leader, "Peers": peers, **mesh})
     elif wants_mesh:
         for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)
@@ -78,13 +75,11 @@ def status(args: Args) -> int:
             print_peerings(mesh["Peerings"])
         if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in mesh.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
-    if wants_mesh and (warning := older_agent_warning(api, mesh)):
-        note(warning)
     if not leader:
         return EXIT_NO_LEADER
     if args.boolean("strict") and mesh.get("Troubles"):
         return EXIT_FAILED
-    return EXIT_FAILED if is_checked and not is_healthy(mesh) else 0
+    return EXIT_FAILED if is_checked and not mesh["Healthy"] else 0
 
 
 def _rollback_window(remaining_s: int) -> str:
@@ -101,7 +96,7 @@ def _is_healthy(sidecar: ProxyState) -> bool:
 
 
 _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
-"""``present`` means that a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
+"""``present`` means that a sidecar's configuration is up to date."""
 
 
 def _relay_problem(sidecar: ProxyState) -> str:

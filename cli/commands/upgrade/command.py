@@ -17,6 +17,7 @@ from cli.api.client import API_FLAGS, Api
 from cli.api.member_versions import mixed_versions, version_of
 from cli.commands.kv.lock import program
 from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.old_members import require_previous_release
 from cli.commands.upgrade.preview import Preview, preview, release
 from cli.commands.upgrade.progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
@@ -158,6 +159,8 @@ def upgrade(args: Args) -> int:
 
     Before you upgrade, run the new release's lictor upgrade -dry-run against the cluster. It needs no command, and
     changes nothing. Afterwards, the servers can be rolled back for a week, or until lictor upgrade -finalize.
+
+    It stops before it changes anything if a member is older than the previous release.
     """
     command = program(args)
     if args.boolean("finalize"):
@@ -172,6 +175,7 @@ def upgrade(args: Args) -> int:
     api.load_subjects()  # the command may upgrade this host
     timeout_s = args.seconds("within", HEALTH_TIMEOUT_S)
     api.require_own_datacenter()
+    require_previous_release(api, args.text("from"))
     members, _ = list_members(api)
     names = {member.name for member in members}
     selected = args.texts("node")
@@ -179,7 +183,7 @@ def upgrade(args: Args) -> int:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
     plan = upgrade_order([member for member in members if not selected or member.name in selected])
     path = Path(args.text("progress", PROGRESS_FILE))
-    progress = Progress(path, command, identify_cluster(api, members), names) if command else None
+    progress = Progress(path, command, identify_cluster(api, members)) if command else None
     if not args.boolean("json"):
         _print_plan(plan, command, progress.done if progress else ())
     if dry_run or progress is None:
@@ -211,9 +215,9 @@ def upgrade(args: Args) -> int:
 def _finalize(args: Args, command: Sequence[str]) -> None:
     if command or any(map(args.given, ("node", "dry-run", "from", "within", "progress", "shell"))):
         raise UsageError("lictor upgrade: -finalize takes no command and no other flag except -json")
-    result = Api.of(args).operator.finalize_upgrade()
-    if result is None:
-        raise CliError("this host's agent runs an older release: run this on an upgraded server")
+    api = Api.of(args)
+    require_previous_release(api)
+    result = api.operator.finalize_upgrade()
     if args.boolean("json"):
         print_json(result)
     elif result["Changed"]:

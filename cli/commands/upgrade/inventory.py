@@ -1,4 +1,4 @@
-"""Reads, through the HTTP API of any release, the objects whose behavior an upgrade may change."""
+"""Reads, through the HTTP API, the objects whose behavior an upgrade may change."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from node.api.client.results import AgentSelf, MeshTraffic
 
 
-_UNKNOWN_TO_RELEASE = (400, 401, 404, 405, 501)
-"""The statuses for a kind or an endpoint that the release does not have, or for ACL objects if ACLs are disabled."""
+_UNKNOWN_TO_RELEASE = (400, 404, 405, 501)
+"""The statuses for a kind or an endpoint that the previous release does not have."""
 _QUICK_READS = 200
 
 
@@ -57,7 +57,7 @@ class Inventory:
 
     @property
     def agent(self) -> AgentSelf:
-        """The agent's configuration, which every release reports."""
+        """The agent's configuration."""
         return self.read(self.api.agent.info()) or self.api.agent.info().fetch()
 
     def entries(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -1,4 +1,4 @@
-"""Lists the objects whose behavior an upgrade changes, by the rules of each release that it passes."""
+"""Lists the objects whose behavior an upgrade changes."""
 
 from __future__ import annotations
 
@@ -6,49 +6,11 @@ import re
 from collections.abc import Iterable
 
 from cli.api.member_versions import version_numbers
-from cli.commands.upgrade import (
-    changes_0_4,
-    changes_0_5,
-    changes_0_6,
-    changes_0_7,
-    changes_0_8,
-    changes_0_9,
-    changes_0_10,
-    changes_0_11,
-    changes_0_12,
-    changes_0_13,
-    changes_0_14,
-    changes_0_14_hosts,
-)
+from cli.commands.upgrade.changes import NOTES, PREVIOUS_RELEASE, RULES
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
 from node.version import LICTOR_VERSION
 from raftstate.model.wire import Wire
-
-RULES = {
-    "0.4.0": changes_0_4.RULES,
-    "0.5.0": changes_0_5.RULES,
-    "0.6.0": changes_0_6.RULES,
-    "0.7.0": changes_0_7.RULES,
-    "0.8.0": changes_0_8.RULES,
-    "0.9.0": changes_0_9.RULES,
-    "0.10.0": changes_0_10.RULES,
-    "0.11.0": changes_0_11.RULES,
-    "0.12.0": changes_0_12.RULES,
-    "0.13.0": changes_0_13.RULES,
-    "0.14.0": changes_0_14.RULES + changes_0_14_hosts.RULES,
-}
-NOTES = {
-    "0.6.0": changes_0_6.NOTES,
-    "0.7.0": changes_0_7.NOTES,
-    "0.8.0": changes_0_8.NOTES,
-    "0.9.0": changes_0_9.NOTES,
-    "0.10.0": changes_0_10.NOTES,
-    "0.11.0": changes_0_11.NOTES,
-    "0.12.0": changes_0_12.NOTES,
-    "0.13.0": changes_0_13.NOTES,
-    "0.14.0": changes_0_14.NOTES + changes_0_14_hosts.NOTES,
-}
 
 
 class Change(Wire, frozen=True):
@@ -72,21 +34,21 @@ class Preview(Wire, frozen=True):
 
 
 def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = "") -> Preview:
-    """Apply the rules of every release after ``since``, or else after that of the oldest agent."""
+    """Apply the rules, unless the release ``since``, or else that of the oldest agent, is already this one."""
     oldest = min(map(version_numbers, [since] if since else agent_versions))
+    is_upgraded = oldest >= version_numbers(LICTOR_VERSION)
     changes: list[Change] = []
     unchecked: dict[str, None] = {}
-    if not since and oldest >= max(map(version_numbers, RULES)):
+    if is_upgraded and not since:
         unchecked["all agents are upgraded. If proxies still run an older release, name it with -from VERSION"] = None
-    for version, rules in RULES.items():
-        for rule in rules if oldest < version_numbers(version) else ():
-            try:
-                changes += (Change(version, *affected) for affected in rule(inventory))
-            except NoAgent:
-                raise
-            except UserFacingError as error:
-                unchecked[str(error)] = None
-    notes = [text for version, texts in NOTES.items() if oldest < version_numbers(version) for text in texts]
+    for rule in () if is_upgraded else RULES:
+        try:
+            changes += (Change(LICTOR_VERSION, *affected) for affected in rule(inventory))
+        except NoAgent:
+            raise
+        except UserFacingError as error:
+            unchecked[str(error)] = None
+    notes = [] if is_upgraded else list(NOTES)
     try:
         for item in inventory.undecided_defaults:
             notes.append(f"Unlike in a new cluster, {item.former_behavior}. After the upgrade, {item.remedy}.")
@@ -100,5 +62,5 @@ def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = ""
 def release(text: str) -> str:
     """Parse the value of ``-from``. Raises ValueError."""
     if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text) or version_numbers(text) > version_numbers(LICTOR_VERSION):
-        raise ValueError(f"a version such as 0.4.0, up to {LICTOR_VERSION}")
+        raise ValueError(f"a version such as {PREVIOUS_RELEASE}, up to {LICTOR_VERSION}")
     return text

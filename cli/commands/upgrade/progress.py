@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -15,7 +15,7 @@ from node.host.files import is_stream
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):
-    """Identifies a cluster by values that an upgrade does not change, and that 0.3.0 reports too."""
+    """Identifies a cluster by values that an upgrade does not change."""
 
     datacenter: str
     trust_domain: str
@@ -29,26 +29,22 @@ class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):
         )
 
 
-class _Entry(msgspec.Struct, rename="pascal", omit_defaults=True):
+class _Entry(msgspec.Struct, rename="pascal"):
     command: list[str]
     done: list[str]
-    cluster: ClusterIdentity | None = None
-    """None if 0.3.0 wrote the entry."""
+    cluster: ClusterIdentity
 
 
 class Progress:
     """Records the upgraded nodes of one cluster, so that running the same command again resumes its upgrade."""
 
-    def __init__(self, path: Path, command: Sequence[str], cluster: ClusterIdentity, nodes: Collection[str]) -> None:
+    def __init__(self, path: Path, command: Sequence[str], cluster: ClusterIdentity) -> None:
         """Raises UserFacingError if the cluster has an unfinished upgrade with another command."""
         self._path = path
         self._command = list(command)
         self._cluster = cluster
         entries = self._read()
-        candidates = [entry for entry in entries if self._is_own(entry)]
-        candidates += [entry for entry in entries if entry.cluster is None and set(entry.done) & set(nodes)]
-        saved = candidates[0] if candidates else None
-        self._resumed = saved
+        saved = next(filter(self._is_own, entries), None)
         self.done = list(saved.done) if saved else []
         if saved is None:
             if entries:
@@ -58,12 +54,6 @@ class Progress:
             raise CliError(
                 f"{path} belongs to an upgrade with another command ({' '.join(saved.command)}), which has "
                 f"upgraded {', '.join(self.done) or 'no node'}. Run that again, or {remedy}"
-            )
-        elif saved.cluster is None:
-            note(
-                f"Warning: {path} was written by an older release and does not record its cluster. Skipping "
-                f"{', '.join(self.done)} in {cluster.datacenter}. If the file is from another cluster, press Ctrl-C "
-                "and pass another file with -progress FILE"
             )
 
     def add(self, name: str) -> None:
@@ -76,23 +66,22 @@ class Progress:
         self._replace([])
 
     def _is_own(self, entry: _Entry) -> bool:
-        return entry.cluster is not None and entry.cluster.matches(self._cluster)
+        return entry.cluster.matches(self._cluster)
 
     def _read(self) -> list[_Entry]:
         if is_stream(self._path):
             raise CliError(f"{self._path} is a device or a pipe. Pass a regular file with -progress FILE")
         try:
-            saved = msgspec.json.decode(self._path.read_bytes(), type=list[_Entry] | _Entry)
+            return msgspec.json.decode(self._path.read_bytes(), type=list[_Entry])
         except FileNotFoundError:
             return []
         except (OSError, ValueError, msgspec.DecodeError) as error:
             raise CliError(f"{self._path} cannot be read: {error}. Delete it to begin with the first node") from None
-        return saved if isinstance(saved, list) else [saved]
 
     def _replace(self, own: list[_Entry]) -> None:
         """Replace this cluster's entry. The file is read again, because another upgrade may be running."""
         with directory_lock(self._path.parent):
-            entries = [entry for entry in self._read() if not self._is_own(entry) and entry != self._resumed] + own
+            entries = [entry for entry in self._read() if not self._is_own(entry)] + own
             if not entries:
                 self._path.unlink(missing_ok=True)
                 return

@@ -20,13 +20,6 @@ class Affected(NamedTuple):
 Rule = Callable[[Inventory], Iterable[Affected]]
 
 
-def entries_with(kind: str, path: str, change: str, remedy: str = "") -> Rule:
-    """Return the rule for the entries that have a value at a path of keys."""
-    return lambda inventory: (
-        Affected(kind, name, change, remedy) for name, entry in inventory.entries(kind) if any(values(entry, path))
-    )
-
-
 def values(value: Any, path: str) -> Iterator[Any]:
     """Yield the values at a path of keys, such as ``Rules.Filters.CORS``. It continues in each item of a list."""
     key, _, rest = path.partition(".")

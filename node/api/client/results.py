@@ -1233,7 +1233,7 @@ class MeshStatus(TypedDict):
     DefaultIntentionPolicy: NotRequired[str]
     Events: NotRequired[list[FindingEvent]]
     ExternalNodes: int
-    Healthy: NotRequired[bool]
+    Healthy: bool
     Migration: NotRequired[MigrationStatus]
     Notes: NotRequired[list[str]]
     Objects: NotRequired[list[ObjectState]]

@@ -136,20 +136,6 @@ def may_select_in_list(expression: str) -> bool:
     return any(field in expression for field in LIST_FIELDS)
 
 
-def depends_on_any_element(expression: str) -> bool:
-    """Whether an expression has ``is empty`` or a negated operator on a selector that passes through a list."""
-    from lark import LarkError
-
-    try:
-        trees = _parser().parse(expression).iter_subtrees()
-    except LarkError:
-        return False
-    changed = (
-        tree for tree in trees if tree.data in ("empty", "not_equal", "not_matches", "not_contains", "not_within")
-    )
-    return any(LIST_FIELDS.intersection(item.path[:-1]) for tree in changed for item in _comparisons(tree))
-
-
 def comparisons(expression: str) -> list[Comparison]:
     """Return all comparisons of an expression. Raises :class:`BadFilter`."""
     compile_filter(expression)

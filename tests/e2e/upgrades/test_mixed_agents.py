@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from cli.api.member_versions import display_version
 from cli.local.cluster.ports import free_ports
 from tests.support.apps.echoes import CLIENTS, HttpEcho, TcpEcho, echoes
 from tests.support.apps.grpc_echo import grpc_echo_in_thread
@@ -101,7 +100,7 @@ def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_
         assert "Nothing to do" in lictor.lictor("apply", "-prune", str(file), host=OLD_AGENT).stdout
 
         def shows_mixed_versions(host: int) -> bool:
-            version = display_version(release.reported_version)
+            version = release.reported_version
             return f"mixed versions: {version} on client-2; " in lictor.lictor("members", host=host).stderr
 
         wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT))

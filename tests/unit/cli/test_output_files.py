@@ -62,4 +62,4 @@ def test_a_new_ca_replaces_no_pipe(tmp_path, name):
 def test_the_progress_of_an_upgrade_needs_a_regular_file(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(UserFacingError, match="is a device or a pipe"):
-        Progress(tmp_path / "pipe", ["true"], ClusterIdentity("dc1", "", frozenset()), [])
+        Progress(tmp_path / "pipe", ["true"], ClusterIdentity("dc1", "", frozenset()))

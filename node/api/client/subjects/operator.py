@@ -34,10 +34,9 @@ class Operator(Subject):
         """The changed defaults that are in effect."""
         return self._read("/v1/operator/new-defaults")
 
-    def finalize_upgrade(self) -> FinalizeResult | None:
-        """End the rollback window of an upgrade. Return None if the agent is too old for that."""
-        response = self._sender.write("PUT", "/v1/operator/upgrade/finalize", allow_404=True)
-        return None if response.status == 404 else response.json()
+    def finalize_upgrade(self) -> FinalizeResult:
+        """End the rollback window of an upgrade."""
+        return cast("FinalizeResult", self._call("PUT", "/v1/operator/upgrade/finalize"))
 
     def usage(self) -> Read[Usage]:
         """The numbers of nodes and services."""

@@ -1,4 +1,4 @@
-"""The rules for services, upstreams and entries. ``lictor upgrade -dry-run`` applies some to an older cluster."""
+"""The rules for services, upstreams and entries."""
 
 from __future__ import annotations
 

@@ -521,7 +521,7 @@ TROUBLE = {
 
 
 def test_status_lists_problems_by_severity(capsys: pytest.CaptureFixture[str]) -> None:
-    found = {"Servers": 3, "Agents": 1, "Services": 2, "Sidecars": 0, "Troubles": [TROUBLE]}
+    found = {"Servers": 3, "Agents": 1, "Services": 2, "Sidecars": 0, "Troubles": [TROUBLE], "Healthy": False}
     paths = {
         "/v1/status/leader": "10.0.0.1:8300",
         "/v1/status/peers": ["10.0.0.1:8300"],
@@ -536,23 +536,10 @@ def test_status_lists_problems_by_severity(capsys: pytest.CaptureFixture[str]) -
         ]
         assert run(fake, "status", "-json") == 0
         released = {"Leader": "10.0.0.1:8300", "Peers": ["10.0.0.1:8300"]}
-        assert json.loads(capsys.readouterr().out) == released | found | {"Healthy": False}
-    with agent(answers(paths | {"/v1/mesh/status": found | {"Troubles": []}})) as fake:
+        assert json.loads(capsys.readouterr().out) == released | found
+    with agent(answers(paths | {"/v1/mesh/status": found | {"Troubles": [], "Healthy": True}})) as fake:
         assert run(fake, "status") == 0
         assert capsys.readouterr().out.splitlines()[3:] == ["All is well."]
-
-
-@pytest.mark.parametrize("flags", [(), ("-json",)])
-def test_status_warns_about_an_older_agent(flags: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
-    found = {"Servers": 1, "Agents": 1, "Services": 0, "Sidecars": 0, "Troubles": []}
-    members = [{"Name": name, "Status": 1, "Tags": {"lictor": tag}} for name, tag in (("a", "0.1.0"), ("b", "0.4.0"))]
-    paths = {"/v1/status/leader": "10.0.0.1:8300", "/v1/status/peers": [], "/v1/agent/members": members}
-    with agent(answers(paths | {"/v1/mesh/status": found})) as fake:
-        assert run(fake, "status", "-check", *flags) == 0
-        assert "on a host with an upgraded agent (b)" in capsys.readouterr().err
-    with agent(answers(paths | {"/v1/mesh/status": found | {"Healthy": True}})) as fake:
-        assert run(fake, "status", "-check", *flags) == 0
-        assert not capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,9 @@ from typing import Any
 
 import pytest
 
-from cli.api.client import Api
 from cli.commands.upgrade import command as upgrade
+from cli.commands.upgrade.changes import NOTES, PREVIOUS_RELEASE
 from cli.commands.upgrade.command import Member, upgrade_order
-from cli.commands.upgrade.inventory import Inventory
-from cli.commands.upgrade.preview import preview
 from cli.main import main
 from node.version import LICTOR_VERSION
 from tests.support.api.fake_agent import FakeAgent, agent
@@ -22,7 +20,7 @@ NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3"
 
 
 def version(node: str) -> str:
-    return "0.4.0" if Path(f"upgraded.{node}").exists() else "0.1.0"
+    return LICTOR_VERSION if Path(f"upgraded.{node}").exists() else PREVIOUS_RELEASE
 
 
 class Cluster:
@@ -30,6 +28,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.silent: set[str] = set()
+        self.versions: dict[str, str] = {}
         self.critical: dict[str, str] = {}
         self.last_contact: dict[str, str] = {}
         self.datacenter, self.trust_domain = "dc1", "one.consul"
@@ -42,8 +41,8 @@ class Cluster:
         if path == "/v1/agent/members":
             return [
                 {"Name": name, "Addr": "10.0.0.1", "Port": 8300, "Status": 4 if name in self.silent else 1,
-                 "Tags": {"role": "consul" if role == "server" else "node", "lictor": version(name),
-                          "id": self.ids[name]}}
+                 "Tags": {"role": "consul" if role == "server" else "node", "id": self.ids[name],
+                          "lictor": self.versions.get(name, version(name))}}
                 for name, role in NODES.items()
             ]  # fmt: skip
         if path == "/v1/catalog/datacenters":
@@ -118,9 +117,9 @@ def test_versions_are_reported_and_a_mix_at_the_end_is_a_warning(
 ) -> None:
     assert run(fake, "--", 'test "$ROLE" = client || touch "upgraded.$NODE"') == 0
     out, err = capsys.readouterr()
-    assert out.count("version 0.1.0-0.3.0 -> 0.4.0") == 3
-    assert out.count("version still 0.1.0-0.3.0") == 1
-    assert "mixed versions: 0.1.0-0.3.0 on web; 0.4.0 on server-1" in err
+    assert out.count(f"version {PREVIOUS_RELEASE} -> {LICTOR_VERSION}") == 3
+    assert out.count(f"version still {PREVIOUS_RELEASE}") == 1
+    assert f"mixed versions: {PREVIOUS_RELEASE} on web; {LICTOR_VERSION} on server-1" in err
 
 
 def test_an_upgrade_stops_at_a_failed_node_and_resumes_there(
@@ -178,18 +177,6 @@ def test_progress_that_another_cluster_records_meanwhile_is_kept(fake: FakeAgent
         assert (run(other_fake, "--", FAILS_AT_WEB), take_upgraded()) == (1, ["web"])
 
 
-@pytest.mark.parametrize(("done", "expected"), [(ORDER[:2], ORDER[2:]), (["elsewhere"], ORDER)])
-def test_a_progress_file_of_0_3_0_resumes_with_a_warning_unless_its_nodes_are_unknown(
-    fake: FakeAgent, capsys: pytest.CaptureFixture[str], done: list[str], expected: list[str]
-) -> None:
-    command, path = ["sh", "-c", 'echo "$NODE" >>done'], Path(upgrade.PROGRESS_FILE)
-    path.write_text(json.dumps({"Command": command, "Done": done}))
-    assert (run(fake, "--", *command), take_upgraded()) == (0, expected)
-    is_resumed = expected != ORDER
-    assert ("does not record its cluster" in capsys.readouterr().err) == is_resumed
-    assert path.exists() != is_resumed
-
-
 def test_nothing_is_upgraded_while_a_node_is_unreachable(
     cluster: Cluster, fake: FakeAgent, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -197,6 +184,26 @@ def test_nothing_is_upgraded_while_a_node_is_unreachable(
     assert run(fake, "--", "touch done.$NODE") == 1
     assert "cannot upgrade server-2 while web is not responding" in capsys.readouterr().err
     assert not list(tmp_path.glob("done.*"))
+
+
+@pytest.mark.parametrize(
+    "words", [("--", "touch done"), ("-node", "server-2", "--", "touch done"), ("-dry-run",), ("-finalize",)]
+)
+@pytest.mark.parametrize(("old", "has_failed"), [("0.12.0", False), ("0.9.0", True)])
+def test_nothing_happens_beside_a_member_older_than_the_previous_release(
+    cluster: Cluster, fake: FakeAgent, capsys: pytest.CaptureFixture[str], words: Any, old: str, has_failed: bool
+) -> None:
+    cluster.versions["web"] = old
+    cluster.silent = {"web"} if has_failed else set()
+    assert run(fake, *words) == 1
+    out, err = capsys.readouterr()
+    assert f"these members are older: web ({old}). Nothing was changed. Stop the proxies, agents and servers" in err
+    assert (out, list(Path().iterdir())) == ("", [])
+
+
+def test_a_dry_run_cannot_begin_at_an_older_release(fake: FakeAgent, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(fake, "-dry-run", "-from", "0.12") == 1
+    assert "rolling-upgrade.md#upgrade-from-an-older-release" in capsys.readouterr().err
 
 
 def test_a_newly_failing_check_stops_the_upgrade(
@@ -231,25 +238,6 @@ def preview_of(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], clus
     return capsys.readouterr().out
 
 
-def test_a_dry_run_names_plaintext_calls_that_enter_the_mesh(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
-) -> None:
-    hosts = ("api.service.dc1.dc.consul", "legacy.service.dc1.dc.consul", "api.example.com")
-    proxy = {"ID": "p", "Service": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "api"}}
-    replies = {
-        "/v1/mesh/traffic": {
-            "Sidecars": [],
-            "Egress": [{"Source": "web", "Host": host, "Port": 80} for host in hosts],
-        },
-        "/v1/catalog/services": {"api": []},
-        "/v1/health/service/api": [{"Node": {"Node": "n1", "Address": "10.0.0.1"}, "Service": proxy}],
-    }
-    out = preview_of(replies, capsys, cluster)
-    (line,) = (line for line in out.splitlines() if line.startswith("- "))
-    assert line.startswith("- service web: its calls to api.service.dc1.dc.consul:80 go through the mesh")
-    assert "lictor intentions create web api" in out
-
-
 @pytest.mark.parametrize(
     "reply", [(403, b"Permission denied"), (200, b"[]", {"X-Consul-Results-Filtered-By-ACLs": "true"})]
 )
@@ -257,49 +245,15 @@ def test_a_dry_run_says_what_it_could_not_read(
     reply: Any, cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert "No object behaves differently" in preview_of({}, capsys, cluster)
-    out = preview_of({"/v1/config/http-route": reply}, capsys, cluster)
+    out = preview_of({"/v1/config/terminating-gateway": reply}, capsys, cluster)
     assert ("Not everything was checked" in out, "No object behaves differently" in out) == (True, False)
 
 
 def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster()
     members = [row | {"Tags": row["Tags"] | {"lictor": LICTOR_VERSION}} for row in cluster.found("/v1/agent/members")]
-    entry = {"Name": "db", "Destination": {"Addresses": ["a.example", "b.example"], "Port": 5432}}
-    replies = {"/v1/agent/members": members, "/v1/config/service-defaults": [entry]}
+    replies = {"/v1/agent/members": members}
     out = preview_of(replies, capsys, cluster)
-    assert ("name it with -from VERSION" in out, "behave" in out) == (True, False)
-    assert "- service-defaults db: " in preview_of(replies, capsys, cluster, "-from", "0.4")
+    assert ("name it with -from VERSION" in out, "behave" in out, NOTES[0] in out) == (True, False, False)
+    assert NOTES[0] in preview_of(replies, capsys, cluster, "-from", PREVIOUS_RELEASE)
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
-
-
-def test_a_dry_run_names_the_canaries_that_are_active(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    rows = [{"Service": "shop", "State": "paused"}, {"Service": "cart", "State": "promoted"}]
-    out = preview_of({"/v1/canaries": rows}, capsys, cluster, "-from", "0.7.0")
-    assert ("- service shop: " in out, "cart" in out, "wait-for-app" in out) == (True, False, True)
-    assert [word for word in ("canary-client-errors", "service:write", "webhook") if word not in out] == []
-
-
-def test_a_dry_run_tells_monitors_of_strict_status(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "lictor status -strict" in preview_of({}, capsys, cluster, "-from", "0.5.0")
-    assert "lictor status -strict" in preview_of({}, capsys, cluster, "-json")
-    assert "lictor status -strict" not in preview_of({}, capsys, cluster, "-from", "0.6.0")
-
-
-def test_a_dry_run_names_the_hosts_whose_removal_will_wait() -> None:
-    tags = {"role": "node", "lictor": "0.8.0"}
-    statuses = {"web-1": 4, "web-2": 4, "web-3": 1}
-    responses = {
-        "/v1/agent/members": [
-            {"Name": name, "Addr": "10.0.0.1", "Port": 8300, "Status": status, "Tags": tags}
-            for name, status in statuses.items()
-        ],
-        "/v1/operator/join-tokens": [{"Name": "pool", "Ephemeral": True}, {"Name": "fixed", "Ephemeral": False}],
-    }
-
-    def named() -> list[str]:
-        return [item.name for item in preview(Inventory(Api(fake.address)), ["0.8.0"]).changes]
-
-    with agent(lambda _, path: (200, json.dumps(responses.get(path.partition("?")[0], [])).encode())) as fake:
-        assert named() == ["pool", "web-1", "web-2"]
-        responses["/v1/agent/members"][0]["Status"] = 1
-        assert named() == ["pool"]

@@ -20,12 +20,12 @@ def member(name: str, version: str | None, status: int = 1) -> dict[str, Any]:
 
 
 def test_members_lists_versions_and_warns_of_a_mix(capsys: pytest.CaptureFixture[str]) -> None:
-    rows = [member("a", "0.4.0"), member("b", "0.1.0"), member("c", None)]
+    rows = [member("a", "0.14.0"), member("b", "0.13.0"), member("c", None)]
     with agent(lambda number, path: (200, json.dumps(rows).encode())) as fake:
         assert main(["members", "-http-addr", fake.address]) == 0
         out, err = capsys.readouterr()
-        assert [line.split()[-1] for line in out.splitlines()] == ["Version", "0.4.0", "0.1.0-0.3.0", "unknown"]
-        assert "mixed versions: 0.1.0-0.3.0 on b; 0.4.0 on a; unknown on c" in err
+        assert [line.split()[-1] for line in out.splitlines()] == ["Version", "0.14.0", "0.13.0", "unknown"]
+        assert "mixed versions: 0.13.0 on b; 0.14.0 on a; unknown on c" in err
         del rows[1:]
         assert main(["members", "-http-addr", fake.address]) == 0
         assert capsys.readouterr().err == ""
@@ -34,9 +34,9 @@ def test_members_lists_versions_and_warns_of_a_mix(capsys: pytest.CaptureFixture
 @pytest.mark.parametrize(
     ("rows", "status", "text"),
     [
-        ([member("a", "0.4.0"), member("b", "0.1.0")], WARNING, "0.1.0-0.3.0 on b; 0.4.0 on a"),
-        ([member("a", "0.1.0"), member("b", "0.1.0")], WARNING, "cannot be told apart"),
-        ([member("a", "0.4.0"), member("failed", "0.1.0", status=4)], OK, "all agents run 0.4.0"),
+        ([member("a", "0.14.0"), member("b", "0.13.0")], WARNING, "0.13.0 on b; 0.14.0 on a"),
+        ([member("a", None), member("b", None)], WARNING, "no agent reports its version"),
+        ([member("a", "0.14.0"), member("failed", "0.13.0", status=4)], OK, "all agents run 0.14.0"),
     ],
 )
 def test_check_reports_versions(rows: list[dict[str, Any]], status: str, text: str) -> None:

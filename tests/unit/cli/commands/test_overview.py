@@ -51,6 +51,6 @@ def test_a_warning_is_marked() -> None:
 
 
 def test_the_counts_are_unknown_without_the_catalog() -> None:
-    status = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars"), 0) | {"Troubles": []}
+    status = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars"), 0) | {"Troubles": [], "Healthy": False}
     assert next(status_lines(status))[0].endswith("are unknown.")
     assert next(status_lines(status | {"Servers": 1}))[0].startswith("1 server, 0 client agents")

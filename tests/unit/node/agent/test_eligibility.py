@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cli.commands.upgrade.changes_0_14 import _services_that_fail_their_checks
+from cli.commands.upgrade.changes import _services_that_fail_their_checks
 from node.agent.proxy_config.cache.sidecars import SidecarCache
 from node.agent.proxy_config.mesh_gateway import _routes_of
 from node.agent.proxy_config.plan_instances import PlanInstances

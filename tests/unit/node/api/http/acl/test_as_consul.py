@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
-from cli.api.client import Api
-from cli.commands.upgrade.inventory import Inventory
-from cli.commands.upgrade.read_only_tokens import holders_of_read_only_policy
 from raftstate.acl.rules import parse_rules, without_empty_levels
 from raftstate.model.rows.acl import READ_ONLY_ID, READ_ONLY_NAME, Policy
 from raftstate.model.rows.new_defaults import KEY, NAMES_IGNORE_CASE, READ_ONLY_READS_ACLS
@@ -72,8 +68,6 @@ async def test_the_read_only_policy_reads_acls_only_with_the_new_default(tmp_pat
         await put(node, "/v1/acl/role", {"Name": "audit", "Policies": [{"Name": READ_ONLY_NAME}]})
         token = await put(node, "/v1/acl/token", {"Roles": [{"Name": "audit"}]})
         direct = await put(node, "/v1/acl/token", {"Policies": [{"Name": READ_ONLY_NAME}]})
-        affected = await asyncio.to_thread(list, holders_of_read_only_policy(Inventory(Api(node.url, token=ROOT))))
-        assert [item.name for item in affected] == [direct["AccessorID"], "audit"]
 
         async def has_status(status: int) -> bool:
             return (await ask(node, "GET", "/v1/acl/tokens?stale", token["SecretID"]))[0] == status

@@ -1,4 +1,4 @@
-"""The hosts that behave differently from release 0.14.0 on, because of their access settings or Consul's keys."""
+"""The hosts that behave differently after the upgrade, because of their access settings or Consul's keys."""
 
 from __future__ import annotations
 

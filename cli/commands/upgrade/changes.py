@@ -1,13 +1,17 @@
-"""What behaves differently from release 0.14.0 on."""
+"""What behaves differently after the upgrade from the previous release. Each release replaces these lists."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from cli.commands.upgrade import host_changes
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, values
 from cli.commands.upgrade.wildcard_callers import wildcard_callers
 from node.backend.selection.eligibility import Eligibility, eligibility
+
+PREVIOUS_RELEASE = "0.13.0"
+"""The oldest release from which a cluster can be upgraded while it runs."""
 
 
 def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]:
@@ -27,6 +31,7 @@ def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]
 RULES: tuple[Rule, ...] = (
     wildcard_callers,
     _services_that_fail_their_checks,
+    *host_changes.RULES,
 )
 
 NOTES: tuple[str, ...] = (
@@ -56,4 +61,5 @@ NOTES: tuple[str, ...] = (
     "A search of the history ends after 10 s. YAML aliases and the regular expressions of a filter have limits.",
     "kv import writes up to 64 keys at once, so a refused key also stops the others of its transaction.",
     "kv get and kv delete keep a leading slash if a key is stored only with it. With both keys, kv delete refuses.",
+    *host_changes.NOTES,
 )

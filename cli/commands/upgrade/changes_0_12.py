@@ -1,9 +1,0 @@
-"""What behaves differently from release 0.12.0 on."""
-
-from __future__ import annotations
-
-from cli.commands.upgrade.rules import Rule
-
-RULES: tuple[Rule, ...] = ()
-
-NOTES: tuple[str, ...] = ()

@@ -1,0 +1,33 @@
+"""Stops ``lictor upgrade`` in a cluster that is too old for a rolling upgrade."""
+
+from __future__ import annotations
+
+from cli.api.client import Api
+from cli.api.member_versions import UNKNOWN, version_numbers, version_of
+from cli.commands.upgrade.changes import PREVIOUS_RELEASE
+from cli.errors import CliError
+from cli.terminal.output import name_list
+
+_LEFT = 3
+_REMEDY = (
+    "Nothing was changed. Stop the proxies, agents and servers; install this release; then start them all. "
+    "See docs/tasks/rolling-upgrade.md#upgrade-from-an-older-release"
+)
+
+
+def require_previous_release(api: Api, since: str = "") -> None:
+    """Raise CliError if a member, or the release that ``-from`` names, is older than the previous release.
+
+    A failed member counts too, because it may return.
+    """
+    requirement = f"a rolling upgrade needs {PREVIOUS_RELEASE} or later"
+    if since and _is_too_old(since):
+        raise CliError(f"{requirement}, but -from names {since}. {_REMEDY}")
+    members = [row for row in api.agent.members().rows() if row["Status"] != _LEFT]
+    old = sorted(f"{row['Name']} ({version_of(row)})" for row in members if _is_too_old(version_of(row)))
+    if old:
+        raise CliError(f"{requirement}, but these members are older: {name_list(old)}. {_REMEDY}")
+
+
+def _is_too_old(version: str) -> bool:
+    return version != UNKNOWN and version_numbers(version) < version_numbers(PREVIOUS_RELEASE)
