@@ -11,7 +11,6 @@ import pytest
 import yaml
 
 from cli.compiled import PACKAGES, ROOT
-from tests.support.manual import MOVED
 
 
 def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,7 +22,6 @@ def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkey
     cited = {page for path in sources for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
     assert "docs/tasks/acl.md" in cited
     assert {page for page in cited if not (tmp_path / page).is_file()} == set()
-    assert {ROOT / page for page in cited} & MOVED == set()
 
 
 def test_the_workflow_runs_the_readmes_commands() -> None:

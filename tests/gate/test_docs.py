@@ -14,7 +14,7 @@ from cli.errors import UsageError
 from cli.main import ALIASES, find
 from cli.terminal.flags import HelpRequested
 from proxy.clusters import settings as upstream_settings
-from tests.support.manual import DOCS, MOVED, ROOT
+from tests.support.manual import DOCS, ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("tests/*/README.md"), *(ROOT / "docs").rglob("*.md")])
 GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md", DOCS / "reference/findings.md")
@@ -48,15 +48,7 @@ def test_links_resolve(page: Path) -> None:
 def test_the_index_names_every_page() -> None:
     index = ROOT / "docs" / "README.md"
     linked = {(index.parent / link.partition("#")[0]).resolve() for link in LINK.findall(index.read_text())}
-    assert {page for page in PAGES if page.is_relative_to(index.parent)} - linked - {index} == MOVED
-
-
-def test_a_moved_page_links_to_the_new_place_and_is_no_longer_cited() -> None:
-    for page in MOVED:
-        assert re.fullmatch(r"# .+\n\nThis page has moved to \[.+\]\(.+\)\.\n", page.read_text()), page
-    for page in PAGES:
-        linked = {(page.parent / link.partition("#")[0]).resolve() for link in LINK.findall(page.read_text())}
-        assert linked & MOVED == set(), page
+    assert {page for page in PAGES if page.is_relative_to(index.parent)} - linked - {index} == set()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -121,7 +113,7 @@ def test_named_metrics_exist() -> None:
     assert {name for page in PAGES for name in metric.findall(page.read_text())} <= declared
 
 
-@pytest.mark.parametrize("page", sorted(set((DOCS / "tasks").glob("*.md")) - MOVED), ids=lambda page: page.name)
+@pytest.mark.parametrize("page", sorted((DOCS / "tasks").glob("*.md")), ids=lambda page: page.name)
 def test_task_pages_open_with_an_example_and_cover_troubleshooting(page: Path) -> None:
     introduction = page.read_text().partition("\n## ")[0]
     assert re.search(r"^(```|    \S)", introduction, re.MULTILINE)

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from docs.site.build import GITHUB, ROOT, build
-from tests.support.manual import MOVED
 
 pytestmark = pytest.mark.external
 
@@ -29,7 +28,7 @@ def test_every_page_is_built_with_navigation_and_search(tmp_path: Path) -> None:
     assert build(ROOT, tmp_path) == 0
     home = (tmp_path / "html/index.html").read_text()
     navigation, search = home.partition("<article")[0], (tmp_path / "html/search.json").read_text()
-    for page in set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/README.md"} - MOVED:
+    for page in set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/README.md"}:
         url = f"{page.relative_to(ROOT / 'docs').with_suffix('')}/".removesuffix("README/")
         assert f'{url}"' in navigation, f"{page} needs a row of its own in a table of docs/README.md"
         assert f'"{url}' in search
