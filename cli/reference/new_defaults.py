@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftstate.model.rows.new_defaults import NEW_DEFAULTS, NewDefault
+from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS, RetiredDefault
 
 _HEADER = """\
 # New defaults
@@ -14,13 +15,13 @@ upgraded cluster keeps the former behavior until you opt in. Once all servers ar
 `NewDefaults` in the `mesh` entry. **A write replaces the whole entry**, so start from the current one:
 
     lictor config read -kind mesh -name mesh >mesh.json
-    jq '.NewDefaults["remote-caller-address"] = true' mesh.json | lictor config write -
+    jq '.NewDefaults["history-values"] = true' mesh.json | lictor config write -
 
 If there is no entry yet, save this as `mesh.hcl`, and run `lictor config write mesh.hcl`:
 
 ```hcl
 Kind        = "mesh"
-NewDefaults = { "remote-caller-address" = true }
+NewDefaults = { "history-values" = true }
 ```
 
 `false` selects the former behavior, in a new cluster too. A choice stays in effect if a later `mesh` entry omits it,
@@ -35,13 +36,21 @@ or if the entry is deleted.
 _FOOTER = """
 A snapshot includes the defaults of its cluster, so a restore brings them back. Each datacenter of a federation starts
 with the defaults of the release that created it. The `mesh` entry is replicated, so use it to make them agree.
+
+## Retired defaults
+
+These apply in every cluster, and the API lists them as in effect. A `false` that is stored in the `mesh` entry has no
+effect, but you can write it back unchanged. A new `false` is rejected.
+
+| Name | Effect | For the former behavior |
+|---|---|---|
 """
 
 
 def new_defaults_page() -> str:
     """Return the text of the page, with the newest defaults first."""
     defaults = sorted(NEW_DEFAULTS.values(), key=_release, reverse=True)
-    return _HEADER + "".join(map(_row, defaults)) + _FOOTER
+    return _HEADER + "".join(map(_row, defaults)) + _FOOTER + "".join(map(_retired_row, RETIRED_DEFAULTS.values()))
 
 
 def _release(default: NewDefault) -> tuple[int, ...]:
@@ -51,3 +60,7 @@ def _release(default: NewDefault) -> tuple[int, ...]:
 def _row(default: NewDefault) -> str:
     link = "../" + default.page.removeprefix("docs/")
     return f"| [`{default.name}`]({link}) | {default.since} | {default.effect} |\n"
+
+
+def _retired_row(default: RetiredDefault) -> str:
+    return f"| `{default.name}` | {default.cost} | {default.alternative} |\n"

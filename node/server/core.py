@@ -54,7 +54,6 @@ from node.server.membership.new_cluster import is_local_cluster
 from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.authority import MeshCa
 from node.server.storage import ServerStorage
-from raftstate.state import new_defaults
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command
 from raftstate.state.machine import StateMachine
@@ -149,7 +148,7 @@ class ServerCore:
     def proxy_environment(self) -> dict[str, str]:
         """Return the proxy variables for a request to an identity provider, an ACME server or Vault."""
         domains = self.config.dns_domain, self.config.dns.alt_domain
-        return proxy_variables(new_defaults.in_effect(self.nodes.store).value, domains)
+        return proxy_variables(domains)
 
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
         """Apply a write that may change ACLs; see `node.server.acl_management.lockout`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.rows.new_defaults import CREATED_BY_0_7, DELETE_SERVICE_TOKENS, KEY, NEW_DEFAULTS, choices
+from raftstate.model.rows.new_defaults import ALL_NAMES, CREATED_BY_0_7, KEY, choices
 from raftstate.state import kv
 from raftstate.state.commands import KVCas, KVSet
 from raftstate.state.config_entries import StoredEntries
@@ -24,15 +24,15 @@ def record_choices(step: Step) -> None:
 def missing_record(store: Store) -> KVSet | KVCas | None:
     """Return the write that gives a cluster the defaults of the release that created it; None if it has them."""
     if not store.ca_roots.rows:
-        return KVSet(KEY, " ".join(NEW_DEFAULTS).encode())
+        return KVSet(KEY, " ".join(ALL_NAMES).encode())
     row = store.kv.rows.get(KEY)
     if row is None or row.value != CREATED_BY_0_7:  # nothing else records which release created a cluster
         return None
-    return KVCas(KEY, CREATED_BY_0_7 + b" " + DELETE_SERVICE_TOKENS.name.encode(), row.modify_index)
+    return KVCas(KEY, CREATED_BY_0_7 + b" delete-service-tokens", row.modify_index)
 
 
 def in_effect(store: Store) -> ReadResult:
-    """The names of the new defaults that are in effect."""
+    """The recorded names of the defaults that are on. A retired default applies even if it is not among them."""
     recorded = kv.get(store, KEY)
     text = recorded.value.value if recorded.value is not None else None
     return ReadResult(recorded.index, (text or b"").decode(errors="replace").split(), recorded.watch)

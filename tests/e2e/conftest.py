@@ -36,11 +36,11 @@ def stage(lictor: Mesh) -> Iterator[Mesh]:
 
 @pytest.fixture
 def without_draining(lictor: Mesh) -> Iterator[None]:
-    """A deregistration closes calls at once, as in an upgraded cluster."""
-    lictor.api().put("/v1/config", {"Kind": "mesh", "NewDefaults": {"drain-on-leave": False}})
+    """A deregistration closes calls at once."""
+    lictor.api().put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
     yield
     lictor.revive()
-    lictor.api().put("/v1/config", {"Kind": "mesh", "NewDefaults": {"drain-on-leave": True}})
+    lictor.api().put("/v1/config", {"Kind": "mesh"})
 
 
 @pytest.fixture

@@ -76,13 +76,6 @@ def test_a_wrapped_app_sees_loopback_only_if_it_listens_nowhere_else(local: Clus
     for listener, source in sources.items():
         expect(client, "app", int(listener[-1]), source)
 
-    local.entry("mesh", "mesh", NewDefaults={"remote-caller-address": False})
-    try:
-        expect(client, "app", 1, "127.0.0.1")
-        local.entry("service-defaults", "app", CallerAddress="remote")
-        expect(client, "app", 1, "192.0.0.8")
-    finally:
-        local.entry("mesh", "mesh", NewDefaults={"remote-caller-address": True})
     local.entry("service-defaults", "app", CallerAddress="loopback")
     expect(client, "app", 1, "127.0.0.1")
 

@@ -62,7 +62,7 @@ def _percentages(text: str) -> list[float]:
     Flag("error-margin", "the rise in errors that rolls it back (default 1.5x,1%)", "MARGIN"),
     Flag(
         "client-error-margin",
-        "the same for 4xx and their gRPC equivalents (in new clusters, default 1.2x,10%)",
+        "the same for 4xx and their gRPC equivalents (default 1.2x,10%)",
         "MARGIN",
     ),
     Flag("p50-margin", "the same for the median latency (default 1.5x,10ms)", "MARGIN"),

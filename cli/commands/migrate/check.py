@@ -31,7 +31,6 @@ from node.migration.mirror.trust import read_roots
 from node.migration.rehearsal import rehearse
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
-from raftstate.model.rows.new_defaults import ACCESS_LOGS
 from raftstate.state.kv import VALUE_MAX
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     _check_catalog(findings, catalog)
     findings.differences += _external_checks(catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
-    findings.differences += _envoy_losses(consul, catalog, lictor.api)
+    findings.differences += _envoy_losses(consul, catalog)
     for program in programs_on_servers(consul, catalog, lictor):
         findings.differences.append(f"{program}: finish waits until it has ended, or uses a Lictor agent")
     if status.migration is None:
@@ -214,10 +213,9 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
     findings.own_objects = tuple(sorted(read_settings(lictor).listed - report.source.listed))
 
 
-def _envoy_losses(consul: ApiClient, catalog: ConsulCatalog, lictor: ApiClient) -> Iterator[str]:
+def _envoy_losses(consul: ApiClient, catalog: ConsulCatalog) -> Iterator[str]:
     defaults: Mapping[str, Any] = next(iter(consul.config.entries("proxy-defaults").fetch()), {})
-    has_access_logs = ACCESS_LOGS.name in (lictor.operator.new_defaults().find() or ())
-    for loss in entry_losses(defaults, has_access_logs=has_access_logs):
+    for loss in entry_losses(defaults):
         yield f"proxy-defaults global: {loss}"
     for row in catalog.rows:
         for service in row["Services"] or ():

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from raftstate.model.proxy.envoy_keys import GATEWAY_PREFIXES, ignored_keys
 from raftstate.model.proxy.settings import settings_of
-from raftstate.model.rows.new_defaults import ACCESS_LOGS
 
 if TYPE_CHECKING:
     from node.api.client.results import ProxyRow
@@ -32,14 +31,12 @@ _BALANCING = ("balance_inbound_connections", "balance_outbound_connections")
 """These spread connections over Envoy's threads."""
 
 
-def entry_losses(entry: Mapping[str, Any], *, has_access_logs: bool) -> Iterator[str]:
-    """Describe what stops working in a configuration entry. ``has_access_logs``: whether that new default is on."""
+def entry_losses(entry: Mapping[str, Any]) -> Iterator[str]:
+    """Describe what stops working in a configuration entry."""
     yield from _config_losses("Config", entry.get("Config"))
     logs = entry.get("AccessLogs") or {}
     if not logs.get("Enabled"):
         return
-    if not has_access_logs:
-        yield f"AccessLogs stops working: {ACCESS_LOGS.remedy}"
     for field in ("JSONFormat", "TextFormat"):
         if logs.get(field):
             yield f"AccessLogs.{field} stops working: the built-in sidecar writes JSON with its own fields"

@@ -36,7 +36,6 @@ from node.host.host_tokens import (
 from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
 from node.host.users import as_owner
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
-from raftstate.model.rows.new_defaults import DELETE_SERVICE_TOKENS
 
 if TYPE_CHECKING:
     from cli.commands.setup.definition import Definition
@@ -252,8 +251,7 @@ def _may_call(api: Api, service: str, destination: str) -> bool:
 def remove(args: Args) -> None:
     """Stop the sidecar of an instance that `lictor services add` has added, and deregister it.
 
-    On a server, this also deletes the token of a service that has no other instance there, if the cluster has the new
-    default delete-service-tokens.
+    On a server, this also deletes the token of a service that has no other instance there.
     """
     with reporting(args):
         _remove(args, args.positional[0])
@@ -304,7 +302,7 @@ def _remove_unused_token(args: Args, directory: Path, service: str, *, is_draini
     api = _host(args)[1]
     if not secret or any(row["Service"] == service for row in api.agent.services().fetch().values()):
         return
-    if is_draining or not management or not _deletes_tokens(api.copy_with(token=management)):
+    if is_draining or not management:
         advice = f"lictor services disallow {service} -node {node_name(directory)}"
         note(f"Note: this host keeps its token for {service}. To delete it, run on a server: {advice}")
         return
@@ -313,11 +311,6 @@ def _remove_unused_token(args: Args, directory: Path, service: str, *, is_draini
     with as_owner(directory):
         token_path(directory, service_token(service)).unlink()
     echo(f"Deleted this host's token for {service}")
-
-
-def _deletes_tokens(api: Api) -> bool:
-    """Whether the cluster has opted in. In an older one, an application may use its service's token."""
-    return DELETE_SERVICE_TOKENS.name in (api.operator.new_defaults().find() or ())
 
 
 def sidecar_units(directory: Path) -> dict[str, Unit]:

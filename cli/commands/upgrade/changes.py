@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade import host_changes
 from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.retired_defaults import retired_defaults
 from cli.commands.upgrade.rules import Affected, Rule, values
 from cli.commands.upgrade.wildcard_callers import wildcard_callers
 from node.backend.selection.eligibility import Eligibility, eligibility
@@ -29,6 +30,7 @@ def _services_that_fail_their_checks(inventory: Inventory) -> Iterator[Affected]
 
 
 RULES: tuple[Rule, ...] = (
+    retired_defaults,
     wildcard_callers,
     _services_that_fail_their_checks,
     *host_changes.RULES,

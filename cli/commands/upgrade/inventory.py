@@ -90,10 +90,14 @@ class Inventory:
         ]
 
     @property
+    def recorded_defaults(self) -> list[str]:
+        """The changed defaults that nodes of the previous release apply."""
+        return self.read(self.api.operator.new_defaults()) or []
+
+    @property
     def undecided_defaults(self) -> list[NewDefault]:
         """The defaults of new clusters that this one has neither adopted nor declined."""
-        in_effect = self.read(self.api.operator.new_defaults()) or ()
-        return undecided(in_effect, dict(self.entries("mesh")).get("mesh"))
+        return undecided(self.recorded_defaults, dict(self.entries("mesh")).get("mesh"))
 
     @property
     def traffic(self) -> MeshTraffic:

@@ -27,7 +27,6 @@ from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, 
 from raftstate.model.proxy.sidecar_changes import certificates_of
 from raftstate.model.rows.acme import AcmeChallenge
 from raftstate.model.rows.catalog import Upstream
-from raftstate.model.rows.new_defaults import GATEWAY_LIMITS
 from raftstate.model.values.listener_name import ACME_LISTENER, listener_service
 
 ALL_IPV4 = "0.0.0.0"
@@ -72,7 +71,6 @@ class IngressGatewayBuilder(ConfigBuilder):
         self._challenges = GatewayChallenges(view_set)
         self._entry = view_set.acquire("config.get", {"kind": API_GATEWAY.name, "name": name})
         self._ingress_entry = view_set.acquire("config.get", {"kind": INGRESS, "name": name})
-        self._new_defaults = view_set.acquire("config.new_defaults")
         self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
         self._retained: GatewayEntry | None = None
 
@@ -94,12 +92,8 @@ class IngressGatewayBuilder(ConfigBuilder):
     def _with_limits(self, upstream: SidecarUpstream) -> SidecarUpstream:
         if upstream.listener is None or upstream.plan is None:
             return upstream
-        entry = self._entry.row
-        by_service = {}
-        if GATEWAY_LIMITS.name in (self._new_defaults.row or ()):
-            entry = entry or self._ingress_entry.row
-            by_service = upstream.plan.service_limits
-        return with_gateway_limits(upstream, gateway_limits((entry or {}).get("Defaults")), by_service)
+        entry = self._entry.row or self._ingress_entry.row or {}
+        return with_gateway_limits(upstream, gateway_limits(entry.get("Defaults")), upstream.plan.service_limits)
 
     def _listener_feeds(self) -> list[UpstreamFeed]:
         """Return the upstream of each listener."""

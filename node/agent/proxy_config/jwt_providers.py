@@ -8,7 +8,6 @@ import msgspec
 
 from node.agent.proxy_config.key_sets import KeySet, KeySets
 from node.backend.state_reads.live_views import View, ViewSet
-from node.security.login.outbound_proxy import has_proxy
 from raftstate.entries.kinds.jwt_provider import JWT_PROVIDER, KeySource, ProviderEntry, token_locations
 from raftstate.model.proxy.plan import RouterNode
 from raftstate.model.proxy.sidecar import SidecarUpstream
@@ -54,7 +53,6 @@ class JwtProviders:
         self._changed = changed
         self._entries: dict[str, View] = {}
         self._keys: dict[str, Subscription] = {}
-        self._new_defaults: View | None = None
 
     def for_requirements(
         self, requirements: Iterable[JwtRequirement], *, allow_unknown: bool = False
@@ -71,8 +69,6 @@ class JwtProviders:
             if name not in self._entries:
                 self._entries[name] = self._views.acquire("config.get", {"kind": JWT_PROVIDER.name, "name": name})
         is_known = all(view.is_loaded for view in self._entries.values())
-        if names and has_proxy():
-            is_known &= self._follow_new_defaults()
         if not allow_unknown and not is_known:
             return None
         return tuple(self._provider(name) for name in names)
@@ -91,14 +87,6 @@ class JwtProviders:
         """Release all key sets; the views are released with their `ViewSet`."""
         for name in tuple(self._keys):
             self._drop_keys(name)
-
-    def _follow_new_defaults(self) -> bool:
-        """Pass the cluster's new defaults on to the key sets, and return whether they are known."""
-        if self._new_defaults is None:
-            self._new_defaults = self._views.acquire("config.new_defaults")
-        if self._new_defaults.is_loaded:
-            self._key_sets.new_defaults = self._new_defaults.row or ()
-        return self._new_defaults.is_loaded
 
     def _provider(self, name: str) -> SidecarJwtProvider:
         entry = msgspec.convert(self._entries[name].row, ProviderEntry | None)

@@ -240,8 +240,6 @@ class KeySets:
     """The key sets that this host's sidecars need."""
 
     def __init__(self, directory: Path, mesh_domains: Collection[str] = ()) -> None:
-        self.new_defaults: Collection[str] = ()
-        """Those of the cluster, which decide whether a fetch uses the proxy."""
         self._mesh_domains = mesh_domains
         self._directory = directory
         self._sets: dict[bytes, KeySet] = {}
@@ -259,7 +257,7 @@ class KeySets:
         return key_set
 
     def _proxy_environment(self) -> dict[str, str]:
-        return proxy_variables(self.new_defaults, self._mesh_domains)
+        return proxy_variables(self._mesh_domains)
 
     def release(self, key_set: KeySet) -> None:
         """Release a key set returned by `acquire`."""

@@ -46,6 +46,7 @@ class MeshGatewayBuilder(ConfigBuilder):
         self._clusters = view_set.acquire("mesh_gateway.clusters")
         self._servers = view_set.acquire("mesh_gateway.server_routes")
         self._resolvers = view_set.acquire("config.list", {"kind": SERVICE_RESOLVER.name})
+        self._new_defaults = view_set.acquire("config.new_defaults")
         self._instances: dict[str, View] = {}
         self._gateways: dict[str, View] = {}
         self._was_complete = False
@@ -62,6 +63,8 @@ class MeshGatewayBuilder(ConfigBuilder):
 
     def _routes(self, allow_unknown: bool) -> dict[str, Route] | None:
         if not all(view.is_loaded for view in (self._names, self._resolvers, self._revocations, self._servers)):
+            return None
+        if not (self._new_defaults.is_loaded or allow_unknown):
             return None
         self._watch(
             self._instances,

@@ -22,7 +22,6 @@ from raftstate.model.proxy.caller_address import CallerAddress
 from raftstate.model.proxy.settings import ProxySettings
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import TRANSPARENT
-from raftstate.model.rows.new_defaults import REMOTE_CALLER_ADDRESS
 from raftstate.model.rows.ports import ServicePort
 from raftstate.model.values.address import LOOPBACK
 from raftstate.model.values.pod_identity import is_pod_identity
@@ -107,9 +106,7 @@ class SidecarBuilder(ConfigBuilder):
         if setting := settings.caller_address:
             return setting != CallerAddress.LOOPBACK
         mode = with_mode(self.proxy.settings, self._defaults.row, self._proxy_defaults.row).mode
-        if mode != TRANSPARENT and not self.proxy.namespaced:
-            return False
-        return REMOTE_CALLER_ADDRESS.name in (self._new_defaults.row or ())
+        return mode == TRANSPARENT or self.proxy.namespaced
 
     def _further_ports(self, partial: bool) -> tuple[ServicePort, ...] | None:
         if self._pod_ports is None:

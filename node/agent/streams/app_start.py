@@ -13,21 +13,18 @@ from contextlib import suppress
 from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar
 from node.agent.streams.probes import PROBE_WAIT_S, SidecarProbes
-from node.backend.state_reads.live_views import View, Views
 from node.config.definitions.services_and_checks import ServiceDefinition
 from proxy.net.reachable import accepts_connections, start_polls
 from raftstate.model.rows.catalog import ServiceProxy
-from raftstate.model.rows.new_defaults import WAIT_FOR_APP
 from raftstate.model.values.address import LOOPBACK
 
-DEFAULTS_WAIT_S = 1.0
 SIDECAR_WAIT_S = 20.0
 """A sidecar polls its app for this long before it reports, because a report costs much more than a poll. If the
 report that the app listens is lost, the next request follows after this time and `PROBE_WAIT_S`."""
 
 
 class AppStart:
-    """Watches the apps of new sidecars. ``has_leader``: whether the servers can be asked.
+    """Watches the apps of new sidecars.
 
     ``on_listen`` is called with a sidecar's ID when its app listens. ``end_wait`` saves that the wait has ended.
     """
@@ -35,16 +32,12 @@ class AppStart:
     def __init__(
         self,
         local: LocalState,
-        views: Views,
         probes: SidecarProbes,
-        has_leader: Callable[[], bool],
         on_listen: Callable[[str], None],
         end_wait: Callable[[str], Awaitable[None]],
     ) -> None:
         self._local = local
-        self._views = views
         self._probes = probes
-        self._has_leader = has_leader
         self._on_listen = on_listen
         self._end_wait = end_wait
 
@@ -53,13 +46,7 @@ class AppStart:
         proxy = self._local.with_app_ports(sidecar.to_row(self._local.node)).proxy
         if proxy is None or not _ports(proxy):
             return False
-        defaults = self._views.acquire("config.new_defaults")
-        try:
-            if self._has_leader():
-                await defaults.ready(DEFAULTS_WAIT_S)
-            return _may_apply(defaults) and not (shares_network and await _listens(proxy))
-        finally:
-            self._views.release(defaults)
+        return not (shares_network and await _listens(proxy))
 
     async def watch(self, sidecar: ConnectedSidecar) -> None:
         """For a sidecar that does not wait: report when its app listens, if a periodic check may depend on that.
@@ -71,19 +58,8 @@ class AppStart:
             await self._poll(sidecar)
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
-        """Wait until the app listens, or until the cluster turns the wait off."""
-        defaults = self._views.acquire("config.new_defaults")  # without a leader, it stays unknown
-        waits = (
-            asyncio.create_task(self._poll(sidecar)),
-            asyncio.create_task(defaults.until(lambda: not _may_apply(defaults), None)),
-        )
-        try:
-            ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            ended.pop().result()
-        finally:
-            for wait in waits:
-                wait.cancel()
-            self._views.release(defaults)
+        """Wait until the app listens."""
+        await self._poll(sidecar)
         await self._end_wait(sidecar.id)
 
     async def _poll(self, sidecar: ConnectedSidecar) -> None:
@@ -101,10 +77,6 @@ class AppStart:
                 results = await self._probes.request(sidecar, app=True, wait_s=SIDECAR_WAIT_S)
                 return not any(result.cause for result in results)
         return False
-
-
-def _may_apply(defaults: View) -> bool:
-    return not defaults.is_loaded or WAIT_FOR_APP.name in (defaults.row or ())
 
 
 def _ports(proxy: ServiceProxy) -> set[int]:

@@ -77,7 +77,6 @@ class Recorder:
         """Until the next write. A snapshot made right after a restore covers more of the log than its index says."""
         self.settings = settings
         self.keeps_values = False
-        self.values_need_write = False
 
     @property
     def error(self) -> str:
@@ -119,7 +118,6 @@ class Recorder:
     def _read_choice(self) -> None:
         names = in_effect(self._store()).value
         self.keeps_values = new_defaults.HISTORY_VALUES.name in names
-        self.values_need_write = new_defaults.HISTORY_NEEDS_WRITE.name in names
 
     def _skip(self, reason: str) -> None:
         self._queue.pop_gap(_Reached)

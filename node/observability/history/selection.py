@@ -79,8 +79,6 @@ class Viewer(msgspec.Struct, frozen=True):
     token: Authorizer
     needs_list: bool = False
     """Whether learning a key's name takes the ``list`` permission."""
-    needs_write: bool = False
-    """Whether seeing old values takes write permission."""
     created_at: int = 0
     """The index at which the token was created."""
 
@@ -121,7 +119,7 @@ class Viewer(msgspec.Struct, frozen=True):
 
     def may_see_values(self, change: RowChange) -> bool:
         """Whether the token's permissions also cover the values of a change that it may read."""
-        if not self.needs_write or not (change.before or change.after):
+        if not (change.before or change.after):
             return True
         match change.kind:
             case h.KEY | h.SERVICE:

@@ -25,6 +25,8 @@ from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.entries.permissive import permissive_problem
 from raftstate.entries.plan_limits import GATEWAY_KINDS, has_many_listeners, size_problem
 from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.new_defaults import retired_choice_problem
+from raftstate.model.values.operations import UNDO_PREFIX
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import config_entries, intentions, service_intentions
@@ -53,13 +55,15 @@ class Admission:
         stored ones, so each write must see the one before it."""
         return self._entry_write_lock if command_name(command) in _ENTRY_WRITES else nullcontext()
 
-    async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:
+    async def admit(self, encoded: msgspec.Raw, request_id: str = "") -> msgspec.Raw:
         """Validate a command, and return what to append to the log. Raises the state machine's ``Refused``."""
         try:
             command: AdmissibleCommand = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
         _require_no_contradiction(self._store(), command)
+        if not request_id.startswith(UNDO_PREFIX):  # an undo writes back what was stored
+            _require_no_retired_choice(self._store(), command)
         check = _LimitCheck(self._store(), command)
         if check.is_needed and (changes := await VALIDATION.run(check.run)):
             await VALIDATION.run(_CombinedCheck(self._store(), changes, self._compiler).run)
@@ -70,6 +74,7 @@ class Admission:
 def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
     """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
     _require_no_contradiction(store, command)
+    _require_no_retired_choice(store, command)
     if changes := _LimitCheck(store, command).run():
         _CombinedCheck(store, changes, store.config_entries.listeners).run()
 
@@ -91,6 +96,15 @@ def _require_no_contradiction(store: Store, command: AdmissibleCommand) -> None:
         entry = change.entry if isinstance(change, c.SetConfigEntry) else {}
         if problem := service_intentions.instance_problem(store, change.name, entry, change.cas_index, exempt_ids):
             raise Refused(INVALID, problem)
+
+
+def _require_no_retired_choice(store: Store, command: AdmissibleCommand) -> None:
+    """Reject a ``mesh`` entry that turns a retired default off, unless the stored one does."""
+    changes = [item for item in _changes_of(command) if isinstance(item, c.SetConfigEntry) and item.kind == "mesh"]
+    with suppress(BadEntry):  # the state machine rejects the write
+        for key, entry in _entry_changes(changes):
+            if problem := retired_choice_problem(entry or {}, config_entries.get(store, *key).value):
+                raise Refused(INVALID, problem)
 
 
 def _intention_ids(store: Store, changes: list[Any]) -> Iterator[str]:

@@ -260,7 +260,7 @@ class ServerWrites:
         deadline = self._loop.time() + remaining_s
         async with self._admission.lock_for(request.command):
             try:
-                admitted = await self._admission.admit(request.command)
+                admitted = await self._admission.admit(request.command, request.request_id)
             except Refused as error:
                 refusal = error.refusal
                 return encode(ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status)))

@@ -15,7 +15,7 @@ from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, Problems, Schema
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
-from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NEW_DEFAULTS
+from raftstate.model.rows.new_defaults import ALL_NAMES, NAMES_IGNORE_CASE
 from raftstate.model.values.ecdh_curves import COMMON_DEFAULTS, CURVES, POST_QUANTUM, EcdhCurves
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire
@@ -144,8 +144,8 @@ class MeshEntry(Entry, frozen=True):
 
     def input_problems(self) -> Problems:
         for name in self.new_defaults or ():
-            if name not in NEW_DEFAULTS:
-                yield "NewDefaults", f"{name[:80]!r} is not one of {', '.join(NEW_DEFAULTS)}"
+            if name not in ALL_NAMES:
+                yield "NewDefaults", f"{name[:80]!r} is not one of {', '.join(ALL_NAMES)}"
 
 
 def is_mesh_only(entry: Mapping[str, Any] | None) -> bool:

@@ -14,12 +14,12 @@ OPEN_CALLS_PATH = "/v1/agent/open-calls"
 UNKNOWN_CALLER = ""
 
 
-def drain_time_s(mesh: Mapping[str, Any] | None, *, drains_by_default: bool) -> float:
+def drain_time_s(mesh: Mapping[str, Any] | None) -> float:
     """Return the drain time that a stored ``mesh`` entry selects."""
     timeout = (mesh or {}).get("DrainTimeout")
     if timeout is not None and timeout != "":
         return parse_duration_s(timeout)
-    return DEFAULT_DRAIN_S if drains_by_default else 0.0
+    return DEFAULT_DRAIN_S
 
 
 class OpenCalls(Wire, frozen=True):

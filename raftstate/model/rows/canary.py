@@ -54,9 +54,8 @@ class Thresholds(Wire, frozen=True):
 
 
 DEFAULT_THRESHOLDS = Thresholds(45.0, Margin(1.5, 0.01), Margin(1.2, 0.1), Margin(1.5, 10.0), Margin(3.0, 100.0))
-LENIENT_THRESHOLDS = replace(DEFAULT_THRESHOLDS, client_error_rate=Margin(1.5, 0.25))
-"""The defaults of a cluster without the new default ``canary-client-errors``."""
-_WITHOUT_WARM_UP = replace(LENIENT_THRESHOLDS, warm_up_s=0.0)
+_WITHOUT_WARM_UP = replace(DEFAULT_THRESHOLDS, warm_up_s=0.0, client_error_rate=Margin(1.5, 0.25))
+"""Those of a rollout that was stored without thresholds."""
 
 
 class Schedule(Wire, frozen=True):

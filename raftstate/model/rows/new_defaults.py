@@ -2,11 +2,10 @@
 
 A cluster records the new defaults of the release that creates it. ``NewDefaults`` in the ``mesh`` entry turns each
 one on or off in any cluster, and an entry that omits one changes nothing.
-The query ``config.new_defaults`` returns the names of those in effect.
+The query ``config.new_defaults`` returns the recorded names, and each default's code tests that result.
 
-To change a default, add it to `NEW_DEFAULTS`, and have its code test that query's result. ``lictor check`` and
-``lictor upgrade -dry-run`` then report it wherever nobody has decided on it, and ``python -m cli.reference`` adds it
-to the manual.
+``lictor check`` and ``lictor upgrade -dry-run`` report each of `NEW_DEFAULTS` on which nobody has decided, and
+``python -m cli.reference`` lists them in the manual. Add no more: each keeps two behaviors alive.
 """
 
 from __future__ import annotations
@@ -15,9 +14,10 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS
 
 KEY = INTERNAL_PREFIX + "new-defaults"
-"""The KV key with the names of those in effect, separated by spaces."""
+"""The KV key with the names of those that are on, separated by spaces."""
 
 
 class NewDefault(NamedTuple):
@@ -42,44 +42,6 @@ class NewDefault(NamedTuple):
         )
 
 
-REMOTE_CALLER_ADDRESS = NewDefault(
-    "remote-caller-address",
-    "transparent sidecars connect to their apps from 127.0.0.1, so an app that trusts localhost, such as PostgreSQL, "
-    "trusts every allowed caller",
-    "docs/reference/transparent-proxy.md#the-callers-address",
-    since="0.6.0",
-    effect="In transparent mode, applications see mesh callers at an address other than loopback.",
-)
-PROXY_FROM_ENVIRONMENT = NewDefault(
-    "proxy-from-environment",
-    "requests to identity providers, ACME servers and Vault ignore HTTPS_PROXY, so they fail where only a proxy has "
-    "access",
-    "docs/tasks/http-proxy.md",
-    since="0.6.0",
-    effect="Requests to identity providers, ACME servers and Vault follow `HTTPS_PROXY`.",
-)
-GATEWAY_LIMITS = NewDefault(
-    "gateway-limits",
-    "gateways ignore the limits and passive health checks in routes and in ingress-gateway entries",
-    "docs/reference/gateways.md#upstream-limits",
-    since="0.6.0",
-    effect="Gateways apply the limits in routes and in `ingress-gateway` entries.",
-)
-AGENT_LIMITS = NewDefault(
-    "agent-limits",
-    "nodes ignore request_limits, rpc_rate and raft_multiplier in their configuration",
-    "docs/tasks/overload.md",
-    since="0.7.0",
-    effect="Nodes apply the request rates and the Raft multiplier in their configuration.",
-)
-DRAIN_ON_LEAVE = NewDefault(
-    "drain-on-leave",
-    "calls in flight are closed when their instance deregisters or leaves a subset, so a deploy fails them",
-    "docs/tasks/deploy.md#set-the-drain-time",
-    since="0.7.0",
-    effect="Calls to an instance that deregisters or leaves a subset get a drain time of five minutes instead of "
-    "none.",
-)
 CLUSTER_SETTINGS = NewDefault(
     "cluster-settings",
     "hosts keep the default policies, DNS domain and heartbeat timings that they copied when they joined, even after "
@@ -89,45 +51,12 @@ CLUSTER_SETTINGS = NewDefault(
     effect="A change in a server's configuration applies to all nodes, and hosts give up the values that an older "
     "release copied at their join.",
 )
-KUBERNETES_SERVICE_ROUTING = NewDefault(
-    "kubernetes-service-routing",
-    "calls to a ClusterIP ignore the router, splitter and resolver of its Kubernetes Service, and subsets cannot "
-    "select pods by label",
-    "docs/tasks/kubernetes-mesh.md#routing-entries",
-    since="0.7.0",
-    effect="Calls to a ClusterIP follow the entries of its Service, and subsets see pod labels.",
-)
-WAIT_FOR_APP = NewDefault(
-    "wait-for-app",
-    "an instance without a health check is healthy as soon as its sidecar runs, so it gets calls while its "
-    "application is still starting",
-    "docs/tasks/deploy.md#new-instances",
-    since="0.8.0",
-    effect="A new instance is unhealthy in the mesh until its application listens.",
-)
-DELETE_SERVICE_TOKENS = NewDefault(
-    "delete-service-tokens",
-    "on a server, lictor services remove keeps the token of a service's last instance, so it stays valid",
-    "docs/tasks/services.md",
-    since="0.7.0",
-    effect="On a server, `lictor services remove` deletes the token of a service's last instance. You can set it "
-    "since 0.8.0.",
-)
 RENEW_EXPIRED_CERTIFICATES = NewDefault(
     "renew-expired-certificates",
     "a host whose node certificate expires while it is off must join again with a new token",
     "docs/concepts/security.md#expired-node-certificates",
     since="0.8.0",
     effect="A host that was not expelled may renew its expired node certificate.",
-)
-CANARY_CLIENT_ERRORS = NewDefault(
-    "canary-client-errors",
-    "a canary may have 25 points more client errors than the stable version instead of 10, so a release that "
-    "responds to a fifth of its calls with 404 is promoted",
-    "docs/tasks/canary.md#how-it-decides",
-    since="0.8.0",
-    effect="A canary's default margin for client errors is `1.2x,10%` instead of `1.5x,25%`, once the upgrade is "
-    "finalized.",
 )
 HISTORY_VALUES = NewDefault(
     "history-values",
@@ -136,21 +65,6 @@ HISTORY_VALUES = NewDefault(
     since="0.8.0",
     effect="The history keeps old values, for diffs and `lictor undo`. Destructive commands print how to undo them, "
     "to standard error.",
-)
-ACCESS_LOGS = NewDefault(
-    "access-logs",
-    "only Envoy follows AccessLogs in proxy-defaults, so the built-in sidecars and gateways write no such log",
-    "docs/tasks/monitoring.md#access-logs",
-    since="0.9.0",
-    effect="The built-in sidecars and gateways follow `AccessLogs` in `proxy-defaults`.",
-)
-HISTORY_NEEDS_WRITE = NewDefault(
-    "history-needs-write",
-    "a token that may only read an object sees its old values in the history, even those that were deleted before "
-    "the token existed",
-    "docs/tasks/history.md#deleted-secrets",
-    since="0.9.0",
-    effect="Values in the history need write permission on their object, instead of read permission.",
 )
 FILTER_ANY_ELEMENT = NewDefault(
     "filter-any-element",
@@ -169,14 +83,6 @@ NAMES_IGNORE_CASE = NewDefault(
     effect="A service's defaults, router, splitter and resolver apply to every spelling of its name, and catalog "
     "writes find a node in any spelling. You can set it once the upgrade is finalized.",
 )
-REPLACE_SEPARATE_CHECKS = NewDefault(
-    "replace-separate-checks",
-    "?replace-existing-checks keeps a service's checks that were registered separately, so a check that a deployment "
-    "has dropped can keep the service out of discovery",
-    "docs/reference/http-api.md#services-and-health-checks",
-    since="0.11.0",
-    effect="`?replace-existing-checks` also removes the checks that were registered separately, as in Consul.",
-)
 READ_ONLY_READS_ACLS = NewDefault(
     "read-only-reads-acls",
     "the policy builtin/global-read-only lacks acl:read, so its tokens cannot list policies and tokens as they can "
@@ -188,32 +94,22 @@ READ_ONLY_READS_ACLS = NewDefault(
 NEW_DEFAULTS = {
     item.name: item
     for item in (
-        REMOTE_CALLER_ADDRESS,
-        PROXY_FROM_ENVIRONMENT,
-        GATEWAY_LIMITS,
-        AGENT_LIMITS,
-        DRAIN_ON_LEAVE,
         CLUSTER_SETTINGS,
-        KUBERNETES_SERVICE_ROUTING,
-        WAIT_FOR_APP,
-        DELETE_SERVICE_TOKENS,
         RENEW_EXPIRED_CERTIFICATES,
-        CANARY_CLIENT_ERRORS,
         HISTORY_VALUES,
-        ACCESS_LOGS,
-        HISTORY_NEEDS_WRITE,
         FILTER_ANY_ELEMENT,
         NAMES_IGNORE_CASE,
-        REPLACE_SEPARATE_CHECKS,
         READ_ONLY_READS_ACLS,
     )
 }
+ALL_NAMES = (*RETIRED_DEFAULTS, *NEW_DEFAULTS)
+"""What ``NewDefaults`` may name, and what a new cluster records."""
 CREATED_BY_0_7 = (
     b"remote-caller-address proxy-from-environment gateway-limits agent-limits drain-on-leave cluster-settings "
     b"kubernetes-service-routing"
 )
 """The value of `KEY` in a cluster that 0.7.0 has created, until a choice sorts it. Such a cluster has always had
-`DELETE_SERVICE_TOKENS`, for which 0.7.0 has no name."""
+``delete-service-tokens``, for which 0.7.0 has no name."""
 
 
 def choices(mesh: Mapping[str, Any] | None) -> Mapping[str, bool]:
@@ -224,6 +120,18 @@ def choices(mesh: Mapping[str, Any] | None) -> Mapping[str, bool]:
 def undecided(in_effect: Collection[str], mesh: Mapping[str, Any] | None) -> list[NewDefault]:
     """Return the new defaults that a cluster has neither adopted nor declined."""
     decided = {*in_effect, *choices(mesh)}
-    if "DrainTimeout" in (mesh or {}):
-        decided.add(DRAIN_ON_LEAVE.name)
     return [item for name, item in NEW_DEFAULTS.items() if name not in decided]
+
+
+def with_retired(recorded: Collection[str]) -> list[str]:
+    """Return the names that are in effect: those that are recorded, and all retired ones."""
+    return list(dict.fromkeys((*recorded, *RETIRED_DEFAULTS)))
+
+
+def retired_choice_problem(mesh: Mapping[str, Any], stored: Mapping[str, Any] | None) -> str:
+    """Return why a ``mesh`` entry may not replace the stored one: it turns a retired default off. Empty if it may."""
+    for name, default in RETIRED_DEFAULTS.items():
+        if choices(mesh).get(name) is False and choices(stored).get(name) is not False:
+            advice = f". For the former behavior, {default.alternative}" if default.alternative else ""
+            return f"mesh 'mesh': NewDefaults: {name} always applies, and cannot be false. Remove it{advice}"
+    return ""

@@ -53,7 +53,7 @@ def apps_of(selection: Selection, service: KubernetesService) -> Iterator[Instan
         selection.watch.add(("health", pod.service))
         if (app := selection.app_of(pod)) is not None:
             port = pod.target_of(service.ports[0]) if service.ports else 0
-            app = replace(_with_labels(selection, app, pod), service=service.mesh_name, port=port, ports=UNSET)
+            app = replace(_with_labels(app, pod), service=service.mesh_name, port=port, ports=UNSET)
             yield selection.health_of(app, ignores_readiness=service.ignores_readiness)
 
 
@@ -69,14 +69,14 @@ def sidecars_of(selection: Selection, service: KubernetesService) -> Iterator[In
             names[""] = names[service.ports[0].name]
         config = _protocol_config(selection.protocol_of(pod, name) for name in names.values())
         proxy = replace(sidecar.proxy, local_service_ports=_named_ports(service), config=config)
-        sidecar = replace(_with_labels(selection, sidecar, pod), proxy=proxy)
+        sidecar = replace(_with_labels(sidecar, pod), proxy=proxy)
         health = selection.health_of(sidecar, ignores_readiness=service.ignores_readiness)
         yield replace(health, target_ports=names)
 
 
-def _with_labels(selection: Selection, row: ServiceInstance, pod: KubernetesPod) -> ServiceInstance:
+def _with_labels(row: ServiceInstance, pod: KubernetesPod) -> ServiceInstance:
     """Add a pod's labels to its metadata, so that subsets can select them. Registered keys take precedence."""
-    return replace(row, meta=pod.labels | row.meta) if selection.has_service_routing else row
+    return replace(row, meta=pod.labels | row.meta)
 
 
 def _protocol_config(protocols: Iterable[str]) -> dict[str, str]:

@@ -51,7 +51,7 @@ def _with_mesh_name(selection: Selection, service: KubernetesService, route: Clu
     if selection.service_named(name) is not service:
         return route
     entries = [find_entry(selection.store, kind, name, selection.watch.add) for kind in _CHAIN_KINDS]
-    if not (any(entries) and selection.has_service_routing):
+    if not any(entries):
         return replace(route, mesh_name=name)
     port = next((item.name for item in service.ports[1:] if item.port == route.port), "")
     return replace(route, mesh_name=name, chain_port=port)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cached_property
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -11,10 +10,8 @@ from msgspec.structs import replace
 from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, SIDECAR_SUFFIX, InstanceHealth, ServiceInstance
 from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping, Scope
-from raftstate.model.rows.new_defaults import KUBERNETES_SERVICE_ROUTING
 from raftstate.model.rows.ports import PORTS_MAX, default_port_name, numbered_port, port_name_problem
 from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
-from raftstate.state import new_defaults
 from raftstate.state.auth_methods import METHODS, AuthMethods
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey
@@ -49,12 +46,6 @@ class Selection:
     def result(self, value: Any) -> ReadResult:
         """Return the query's result."""
         return self.store.result(value, *sorted(self.watch))
-
-    @cached_property
-    def has_service_routing(self) -> bool:
-        """Whether the new default ``kubernetes-service-routing`` is in effect."""
-        self.watch.add(("config", "mesh", "mesh"))  # only this entry changes it once a cluster has Services
-        return KUBERNETES_SERVICE_ROUTING.name in new_defaults.in_effect(self.store).value
 
     def is_routed(self, scope: Scope) -> bool:
         """Whether a namespace is routed by Service."""

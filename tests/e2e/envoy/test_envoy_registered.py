@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import sys
 import urllib.error
 import urllib.request
@@ -35,7 +36,8 @@ def test_a_registered_sidecar_outlives_its_envoy(tmp_path: Path) -> None:
     public, bind, shown, app_port = free_ports(4)
     upstream = {"destination_name": "db", "local_bind_port": bind}
     exposed = {"path": "/health", "listener_port": shown, "local_path_port": app_port}
-    proxy = {"local_service_port": 7, "upstreams": [upstream], "expose": {"paths": [exposed]}}
+    app = socket.create_server(("127.0.0.1", 0))
+    proxy = {"local_service_port": app.getsockname()[1], "upstreams": [upstream], "expose": {"paths": [exposed]}}
     sidecar = {"port": public, "tags": ["blue"], "proxy": proxy}
     (tmp_path / "web.json").write_text(
         json.dumps({"service": {"name": "web", "port": 8, "connect": {"sidecar_service": sidecar}}})
@@ -43,9 +45,7 @@ def test_a_registered_sidecar_outlives_its_envoy(tmp_path: Path) -> None:
     pages = tmp_path / "pages"
     pages.mkdir()
     (pages / "health").write_text("well")
-    (tmp_path / "mesh.json").write_text(json.dumps({"Kind": "mesh", "NewDefaults": {"wait-for-app": False}}))
-    with dev_agent(tmp_path) as agent:
-        typed(agent, LICTOR, "config", "write", str(tmp_path / "mesh.json"))  # nothing listens on the app's port
+    with app, dev_agent(tmp_path) as agent:
         typed(agent, LICTOR, "services", "register", str(tmp_path / "web.json"))
 
         def asked(path: str) -> Any:

@@ -62,18 +62,12 @@ async def test_the_excess_is_rejected_and_its_caller_is_named(
     assert f"from {node} with token {accessor}" in " ".join(capsys.readouterr().out.split())
 
 
-async def test_nothing_is_rejected_in_permissive_mode_or_without_the_new_default(
-    fed: Federation, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_nothing_is_rejected_in_permissive_mode(fed: Federation, caplog: pytest.LogCaptureFixture) -> None:
     dc = fed.add("dc1")
     await dc.start()
     await limit(dc, "server-1", 'mode = "permissive"\nwrite_rate = 0')
     assert [await dc.put("/v1/kv/a") for _ in range(3)] == [True] * 3
     assert "write_rate on server-1 is 0 per second (permissive)" in caplog.text
-    await limit(dc, "server-1", ENFORCING + "write_rate = 0")
-    await dc.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"agent-limits": False}})
-    await eventually(lambda: "nodes ignore request_limits" in caplog.text)
-    assert await dc.put("/v1/kv/a")
 
 
 async def test_status_reports_repeated_elections(fed: Federation) -> None:

@@ -33,7 +33,6 @@ with socket.create_server(("127.0.0.1", int(sys.argv[2]))):
 
 async def test_a_starting_instance_makes_calls_but_gets_none(tmp_path: Path) -> None:
     async with small_mesh(tmp_path) as mesh:
-        await mesh.write({"Kind": "mesh", "NewDefaults": {"wait-for-app": True}})
         await mesh.run("intentions", "create", "shop", "shop")
         with socket.socket() as app:
             app.bind(("127.0.0.1", 0))
@@ -64,7 +63,6 @@ async def test_a_starting_instance_makes_calls_but_gets_none(tmp_path: Path) -> 
 @pytest.mark.slow
 async def test_an_upstream_whose_apps_have_never_listened_is_a_warning(tmp_path: Path) -> None:
     async with small_mesh(tmp_path) as mesh:
-        await mesh.write({"Kind": "mesh", "NewDefaults": {"wait-for-app": True}})
         with socket.socket() as app:
             app.bind(("127.0.0.1", 0))
             port = app.getsockname()[1]

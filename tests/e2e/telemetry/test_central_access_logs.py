@@ -35,12 +35,7 @@ async def test_sidecars_and_gateways_follow_the_entry(tmp_path: Path, caplog: py
         return sides <= await logged()
 
     async with small_mesh(tmp_path) as mesh:
-        await mesh.write({"Kind": "mesh", "NewDefaults": {"access-logs": False}})
         await log_to(mesh, path)
-        await applied(mesh, "access_logs", {"Enabled": True, "Type": "file", "Path": str(path)})
-        assert not path.exists()
-
-        await mesh.write({"Kind": "mesh", "NewDefaults": {"access-logs": True}})
         await poll(has_all_lines)
 
         await log_to(mesh, None)

@@ -64,11 +64,10 @@ async def test_a_new_cluster_uses_the_proxy(tmp_path: Path, monkeypatch: pytest.
         await poll(lambda: asyncio.sleep(0, tunnels), lambda seen: seen == expected)
 
 
-def test_it_takes_the_new_default_and_spares_the_domains_of_the_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_spares_the_domains_of_the_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.test")
     monkeypatch.setenv("NO_PROXY", "internal.test")
-    assert proxy_from(proxy_variables([], []), URL("https://sso.test")) is None
-    variables = proxy_variables(["proxy-from-environment"], ["mesh.test.", ""])
+    variables = proxy_variables(["mesh.test.", ""])
     assert proxy_from(variables, URL("https://sso.test")) == "http://proxy.test"
     assert proxy_from(variables, URL("https://sso.internal.test")) is None
     assert proxy_from(variables, URL("https://vault.service.mesh.test")) is None

@@ -1,7 +1,10 @@
-"""A changed default applies to a new cluster. An upgraded one keeps the former behavior, and is told so."""
+"""An upgraded cluster keeps its choice of a new default, and gets the retired defaults whatever it has chosen."""
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -9,59 +12,97 @@ import pytest
 from cli.api.client import Api
 from cli.errors import Rejected
 from cli.main import main
+from raftstate.model.rows.new_defaults import ALL_NAMES
+from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS
 from tests.support.nodes.cluster import make_config
-from tests.support.nodes.released import ROOT, V0_5, V0_7, Agent, agents, released
+from tests.support.nodes.released import PREVIOUS, ROOT, Agent, agents, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
-NAME = "remote-caller-address"
+KEPT = "filter-any-element"
+OFF = dict.fromkeys(("drain-on-leave", "wait-for-app", KEPT), False)
 
 
-@pytest.mark.parametrize("is_new", [True, False], ids=["new", "upgraded"])
-def test_only_a_new_cluster_starts_with_them(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], is_new: bool
+class Server:
+    """A cluster of one server, which can run either release."""
+
+    def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self._config = make_config(directory, 1, 0).path
+        self._capsys = capsys
+        (port,) = free_ports(1)
+        self._config.write_text(self._config.read_text().replace("http_port = 0", f"http_port = {port}"))
+        self.api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
+
+    @contextmanager
+    def running(self, code: Path) -> Iterator[None]:
+        with agents() as running:
+            running["server-1"] = Agent(code, self._config, "server-1")
+            wait_until(lambda: self.api.is_reachable() and self.api.get("/v1/connect/ca/roots").json()["Roots"])
+            yield
+
+    def run(self, command: str, *words: str) -> str:
+        assert main([*command.split(), "-http-addr", self.api.address, *words]) == 0, self._capsys.readouterr()
+        return self._capsys.readouterr().out
+
+    def write(self, choices: dict[str, bool], **fields: str) -> None:
+        self.api.put("/v1/config", {"Kind": "mesh", "NewDefaults": choices, **fields})
+
+    def stored(self) -> dict[str, bool]:
+        return self.api.get("/v1/config/mesh/mesh").json().get("NewDefaults") or {}
+
+    def off(self) -> set[str]:
+        return set(ALL_NAMES) - set(self.api.get("/v1/operator/new-defaults").json())
+
+    def previewed(self) -> list[str]:
+        found = json.loads(self.run("upgrade", "-dry-run", "-json", "-from", PREVIOUS.reported_version))
+        return [row["Name"] for row in found["Changes"] if row["Kind"] == "default"]
+
+
+def test_a_new_cluster_has_all_defaults_and_can_decline_only_those_that_are_not_retired(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    config = make_config(tmp_path, 1, 0)
-    (port,) = free_ports(1)
-    config.path.write_text(config.path.read_text().replace("http_port = 0", f"http_port = {port}"))
-    api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
-
-    def mentions(*command: str) -> bool:
-        main([*command, "-http-addr", api.address])
-        return NAME in capsys.readouterr().out
-
-    with agents() as running:
-        running["server-1"] = Agent(ROOT if is_new else released(V0_5), config.path, "server-1")
-        wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"])
-        assert mentions("upgrade", "-dry-run") != is_new
-    with agents() as running:
-        running["server-1"] = Agent(ROOT, config.path, "server-1")
-        wait_until(api.is_reachable)
-        api.put("/v1/config", {"Kind": "mesh", "NewDefaults": {}})
-        assert (NAME in api.get("/v1/operator/new-defaults").json()) == is_new
-        assert mentions("check") != is_new
-        for choice in (True, False):
-            api.put("/v1/config", {"Kind": "mesh", "NewDefaults": {NAME: choice}})
-            assert (NAME in api.get("/v1/operator/new-defaults").json()) == choice
-            assert not mentions("check")
-            api.put("/v1/config", {"Kind": "mesh"})
-            assert (NAME in api.get("/v1/operator/new-defaults").json()) == choice, "a choice outlasts the entry"
-        with pytest.raises(Rejected, match=f"is not one of {NAME}"):
-            api.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"caller": True}})
-        with pytest.raises(Rejected, match="is not one of loopback, remote"):
-            api.put("/v1/config", {"Kind": "service-defaults", "Name": "db", "CallerAddress": "far"})
+    server = Server(tmp_path, capsys)
+    with server.running(ROOT):
+        assert (server.off(), server.previewed()) == (set(), [])
+        for name in RETIRED_DEFAULTS:
+            with pytest.raises(Rejected, match=f"{name} always applies"):
+                server.write({name: False})
+        with pytest.raises(Rejected, match="is not one of"):
+            server.write({"caller": True})
+        server.write(dict.fromkeys(RETIRED_DEFAULTS, True) | {KEPT: False})
+        server.write({})
+        assert server.off() == {KEPT}, "a choice outlasts the entry"
 
 
-def test_a_cluster_created_by_0_7_keeps_deleting_service_tokens(tmp_path: Path) -> None:
-    config = make_config(tmp_path, 1, 0)
-    (port,) = free_ports(1)
-    config.path.write_text(config.path.read_text().replace("http_port = 0", f"http_port = {port}"))
-    api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
-    with agents() as running:
-        running["server-1"] = Agent(released(V0_7), config.path, "server-1")
-        wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"])
-    with agents() as running:
-        running["server-1"] = Agent(ROOT, config.path, "server-1")
-        wait_until(api.is_reachable)
-        wait_until(lambda: "delete-service-tokens" in api.operator.new_defaults().fetch())
+def test_a_stored_false_has_no_effect_until_a_rollback_and_can_be_written_back(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server = Server(tmp_path, capsys)
+    exported = tmp_path / "exported.hcl"
+    backup = str(tmp_path / "backup.snap")
+    with server.running(released(PREVIOUS)):
+        server.write(OFF)
+        assert server.previewed() == ["drain-on-leave", "wait-for-app"]
+    with server.running(ROOT):
+        assert (server.off(), server.stored()) == ({KEPT}, OFF)
+        assert server.previewed() == ["drain-on-leave", "wait-for-app"]
+        exported.write_text(server.run("export"))
+        server.write(OFF, DrainTimeout="1m")
+        server.run("apply", str(exported))
+        server.run("snapshot save", backup)
+        with pytest.raises(Rejected, match="access-logs always applies"):
+            server.write(OFF | {"access-logs": False})
+
+        server.write({})
+        removed_at = server.api.get("/v1/config/mesh/mesh").json()["ModifyIndex"]
+        with pytest.raises(Rejected, match='set DrainTimeout = "0s"'):
+            server.write(OFF)
+        server.run("undo", "-yes", str(removed_at))
+        assert server.stored() == OFF
+
+        server.write({})
+        server.run("snapshot restore", backup)
+        assert (server.off(), server.stored()) == ({KEPT}, OFF)
+    with server.running(released(PREVIOUS)):
+        assert server.off() == set(OFF)

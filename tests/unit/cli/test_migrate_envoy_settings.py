@@ -24,8 +24,8 @@ def test_envoy_is_advised_only_for_what_it_applies() -> None:
     assert ["even with Envoy" in loss for loss in overrides] == [True, True]
 
 
-def test_access_logs_are_lost_only_without_the_new_default() -> None:
-    entry = {"AccessLogs": {"Enabled": True}}
-    assert list(entry_losses(entry, has_access_logs=True)) == []
-    assert ['"access-logs" = true' in loss for loss in entry_losses(entry, has_access_logs=False)] == [True]
-    assert list(entry_losses({"AccessLogs": {"TextFormat": "%"}}, has_access_logs=False)) == []
+def test_access_logs_lose_only_their_format() -> None:
+    assert list(entry_losses({"AccessLogs": {"Enabled": True}})) == []
+    assert list(entry_losses({"AccessLogs": {"TextFormat": "%"}})) == []
+    (loss,) = entry_losses({"AccessLogs": {"Enabled": True, "TextFormat": "%"}})
+    assert loss.startswith("AccessLogs.TextFormat stops working")

@@ -31,8 +31,8 @@ class Operator(Subject):
         return cast("StoredSetting", self._call("PUT", "/v1/operator/settings", {"Name": name, "Value": value}))
 
     def new_defaults(self) -> Read[list[str]]:
-        """The changed defaults that are in effect."""
-        return self._read("/v1/operator/new-defaults")
+        """The changed defaults that the cluster has recorded as on. Retired ones apply even if they are missing."""
+        return self._read("/v1/operator/new-defaults", {"recorded": ""})
 
     def finalize_upgrade(self) -> FinalizeResult:
         """End the rollback window of an upgrade."""

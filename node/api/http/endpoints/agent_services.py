@@ -28,7 +28,6 @@ from node.config.definitions.services_and_checks import ServiceDefinition
 from raftstate.acl import READ
 from raftstate.model.proxy.local_sidecars import LOCAL_SIDECARS_PATH, LocalSidecar
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX, WARNING, is_maintenance
-from raftstate.model.rows.new_defaults import REPLACE_SEPARATE_CHECKS
 from raftstate.model.wire import to_json
 
 routes = Routes("agent services", read=FILTER, write=SERVICE_WRITE)
@@ -158,8 +157,7 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
         query_bool(request, "replace-existing-checks")
     replace_checks = provided in ("", "true")  # Consul accepts no other spelling of true here
     require_permissions(request, *registration_permissions(ctx.agent, definition))
-    may_remove = replace_checks and "keep-separate-checks" not in request.query
-    removes = may_remove and await ctx.agent.has_default(REPLACE_SEPARATE_CHECKS)
+    removes = replace_checks and "keep-separate-checks" not in request.query
     await ctx.agent.registrations.register_service(
         definition, replace_checks=replace_checks, remove_separate_checks=removes
     )

@@ -24,11 +24,9 @@ from node.server.traffic.canary.thresholds import thresholds_for
 from raftstate.entries.compiler import RESOLVER, ROUTER, SPLITTER
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import declared_protocol
-from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, LENIENT_THRESHOLDS, THRESHOLDS_LEVEL, Canary, Schedule
-from raftstate.model.rows.new_defaults import CANARY_CLIENT_ERRORS, KUBERNETES_SERVICE_ROUTING
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, THRESHOLDS_LEVEL, Canary, Schedule
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.filter import comparisons
-from raftstate.state import new_defaults
 from raftstate.state.config_entries import all_entries, as_looked_up
 from raftstate.state.external import gateways_to
 from raftstate.state.levels import level_of
@@ -48,9 +46,7 @@ def new_rollout(service: Service, request: NewCanary, id: str) -> Canary:
         raise Refused(f"the new version must be one KEY=VALUE, such as version=v2, not {request.to[:80]!r}")
     schedule = _schedule(request)
     if request.has_thresholds or level_of(service.store) >= THRESHOLDS_LEVEL:
-        is_strict = CANARY_CLIENT_ERRORS.name in new_defaults.in_effect(service.store).value
-        defaults = DEFAULT_THRESHOLDS if is_strict else LENIENT_THRESHOLDS
-        schedule = replace(schedule, thresholds=thresholds_for(request, defaults))
+        schedule = replace(schedule, thresholds=thresholds_for(request, DEFAULT_THRESHOLDS))
     for problem in _problems(service):
         raise Refused(problem, http_status=409)
     last = service.canary
@@ -114,9 +110,6 @@ def _problems(service: Service) -> Iterator[str]:
     instances = service.instances("")
     if not instances:
         yield f"{name} has no instance with a sidecar: check its name, which is SERVICE_NAMESPACE on Kubernetes"
-    is_kubernetes_service = any(row.target_ports for row in instances)
-    if is_kubernetes_service and KUBERNETES_SERVICE_ROUTING.name not in new_defaults.in_effect(store).value:
-        yield f"calls to the ClusterIP of {name} would ignore the split: {KUBERNETES_SERVICE_ROUTING.remedy}"
     if declared_protocol(as_looked_up(store, all_entries(store)), name) not in HTTP_PROTOCOLS:
         yield (
             f"{name} is configured as a TCP service, and a canary splits and compares HTTP requests: "

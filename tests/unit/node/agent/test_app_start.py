@@ -29,14 +29,9 @@ def app() -> Iterator[socket.socket]:
         yield sock
 
 
-async def choose(node: Node, *, waits: bool) -> None:
-    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"wait-for-app": waits}})
-
-
 @asynccontextmanager
 async def new_cluster(directory: Path) -> AsyncIterator[Node]:
     async with serving(directory) as node:
-        await choose(node, waits=True)
         await node.put("/v1/agent/service/register", {"Name": "api"})
         yield node
 
@@ -84,21 +79,6 @@ async def test_a_client_and_an_app_that_nobody_can_probe_do_not_wait(tmp_path: P
             assert not waits(node)
 
 
-async def test_an_upgraded_cluster_opts_in_and_can_end_a_wait(tmp_path: Path, app: socket.socket) -> None:
-    port = app.getsockname()[1]
-    async with serving(tmp_path) as node:
-        await node.put("/v1/agent/service/register", {"Name": "api"})
-        async with stream(node, port):
-            assert await is_healthy(node)
-        await choose(node, waits=True)
-        async with node.agent.views.acquired("config.new_defaults") as view:
-            await eventually(lambda: view.row)
-        async with stream(node, port):
-            assert waits(node)
-            await choose(node, waits=False)
-            await poll(lambda: is_healthy(node))
-
-
 @pytest.mark.parametrize("has_listened", [False, True])
 async def test_a_reload_and_an_agent_restart_change_nothing(
     tmp_path: Path, app: socket.socket, has_listened: bool
@@ -113,7 +93,6 @@ async def test_a_reload_and_an_agent_restart_change_nothing(
             assert waits(node) != has_listened
     async with serving(tmp_path) as node:
         assert waits(node) != has_listened
-        await choose(node, waits=True)
         async with stream(node, port, is_starting=False):
             assert waits(node) != has_listened
         async with stream(node, port):
@@ -129,16 +108,14 @@ def replace_probe(monkeypatch: pytest.MonkeyPatch, result: Callable[[], CheckRes
     monkeypatch.setattr(manager, "probe_for", lambda check, **_: probe if check.check_id == "up" else None)
 
 
-@pytest.mark.parametrize("cluster_waits", [True, False])
 async def test_a_critical_check_runs_when_the_sidecar_connects_and_when_the_app_listens(
-    tmp_path: Path, app: socket.socket, monkeypatch: pytest.MonkeyPatch, cluster_waits: bool
+    tmp_path: Path, app: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "RETRY_MIN_S", 3600.0)  # so that only these two events start a run
     port = app.getsockname()[1]
     results = iter([CheckResult("critical", "first"), CheckResult("critical", "second"), CheckResult("passing", "")])
     replace_probe(monkeypatch, lambda: next(results))
     async with new_cluster(tmp_path) as node:
-        await choose(node, waits=cluster_waits)
         check = {"CheckID": "up", "ServiceID": "api", "Name": "up", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
         await node.put("/v1/agent/check/register", check)
         await eventually(lambda: node.agent.local.checks["up"].row.output, equals="first")
@@ -156,7 +133,6 @@ async def test_a_check_that_fails_only_after_a_quick_restart_also_runs_when_the_
     replace_probe(monkeypatch, lambda: result)
     monkeypatch.setattr(runner, "FIRST_RUN_MAX_S", 0.0)
     async with new_cluster(tmp_path) as node:
-        await choose(node, waits=False)
         check = {"CheckID": "up", "ServiceID": "api", "Name": "up", "TCP": f"127.0.0.1:{port}", "Interval": "1h"}
         await node.put("/v1/agent/check/register", check)
         await eventually(lambda: node.agent.local.checks["up"].row.output, equals="old")

@@ -48,8 +48,6 @@ async def test_a_process_of_an_older_release_has_no_count() -> None:
     assert not current.request_count.called
 
 
-@pytest.mark.parametrize("is_default", [False, True])
-def test_the_drain_time_can_be_set_turned_off_and_removed(is_default: bool) -> None:
+def test_the_drain_time_can_be_set_turned_off_and_removed() -> None:
     entries = ({"DrainTimeout": "1m"}, {"DrainTimeout": "0s"}, {"DrainTimeout": ""}, {}, None)
-    default_s = DEFAULT_DRAIN_S if is_default else 0
-    assert [drain_time_s(entry, drains_by_default=is_default) for entry in entries] == [60, 0, *[default_s] * 3]
+    assert [drain_time_s(entry) for entry in entries] == [60, 0, *[DEFAULT_DRAIN_S] * 3]

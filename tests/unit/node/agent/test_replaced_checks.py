@@ -14,17 +14,11 @@ from node.config.definitions.services_and_checks import CheckDefinition, Service
 from node.errors import Refused
 from node.processes.sidecar.app_checks import register_check
 from node.processes.startup.configured import ConfiguredAgent
-from raftstate.model.rows.new_defaults import REPLACE_SEPARATE_CHECKS
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import eventually
 
 REPLACE = "/v1/agent/service/register?replace-existing-checks=true"
 WEB = {"Name": "web", "Port": 80}
-
-
-async def opt_in(node: Node) -> None:
-    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {REPLACE_SEPARATE_CHECKS.name: True}})
-    await eventually(lambda: node.agent.has_default(REPLACE_SEPARATE_CHECKS))
 
 
 async def add_check(node: Node, name: str, instance: str = "web") -> None:
@@ -35,7 +29,7 @@ async def checks(node: Node) -> set[str]:
     return set(await node.get("/v1/agent/checks"))
 
 
-async def test_separate_checks_are_removed_only_with_the_new_default(tmp_path: Path) -> None:
+async def test_separate_checks_are_removed_unless_the_request_keeps_them(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put(REPLACE, WEB)
         await node.put(REPLACE, {"Name": "db"})
@@ -44,9 +38,8 @@ async def test_separate_checks_are_removed_only_with_the_new_default(tmp_path: P
         await node.put("/v1/agent/service/maintenance/web?enable=true")
         await asyncio.to_thread(register_check, Api(node.url), "web")
         kept = {"other", "node", "_service_maintenance:web", "service:web"}
-        await node.put(REPLACE, WEB)
+        await node.put(f"{REPLACE}&keep-separate-checks", WEB)
         assert await checks(node) == {"separate", *kept}
-        await opt_in(node)
         await node.put(REPLACE, WEB)
         assert await checks(node) == kept
         assert "separate" not in {row["CheckID"] for row in await node.get("/v1/health/checks/web")}
@@ -56,7 +49,6 @@ async def test_separate_checks_are_removed_only_with_the_new_default(tmp_path: P
 
 async def test_other_registrations_keep_separate_checks(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
-        await opt_in(node)
         await node.put(REPLACE, WEB)
         await add_check(node, "separate")
         await node.put("/v1/agent/service/register", WEB)
@@ -73,7 +65,6 @@ async def test_a_sidecars_separate_checks_go_only_if_the_request_defines_it(
 ) -> None:
     with_sidecar = WEB | {"Connect": {"SidecarService": {"Port": 21000, "Check": {"TTL": "1h"}}}}
     async with serving(tmp_path) as node:
-        await opt_in(node)
         await node.put(REPLACE, with_sidecar)
         own = await checks(node)
         await add_check(node, "separate", "web-sidecar-proxy")
@@ -84,7 +75,6 @@ async def test_a_sidecars_separate_checks_go_only_if_the_request_defines_it(
 async def test_a_configured_check_survives_the_registration_that_it_waits_for(tmp_path: Path) -> None:
     waiting = ConfiguredCheck(CheckDefinition(check_id="ops", name="ops", service_id="web", ttl=3600))
     async with serving(tmp_path) as node:
-        await opt_in(node)
         configured = ConfiguredAgent(node.agent, node.backend, None)
         await configured.apply(Definitions(checks=(waiting,)))
         for _ in range(2):

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,9 +14,6 @@ from node.backend.overload import limits as module
 from node.backend.overload.limits import BURST_S, READ_RATE, RPC_RATE, WRITE_RATE, ConfiguredLimits
 from node.config.settings import RequestLimits
 from node.errors import Throttled
-from raftstate.model.rows.new_defaults import AGENT_LIMITS
-from raftstate.state import commands as c
-from tests.support.api.local_backend import LocalBackend
 from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 PARTY = Party("n1", "t1", "kv.get")
@@ -38,39 +34,20 @@ def admitted(limits: ConfiguredLimits, party: Party = PARTY) -> list[int]:
     return list(counts.values())
 
 
-async def adopt(backend: LocalBackend, *, is_adopted: bool = True) -> None:
-    entry = {"NewDefaults": {AGENT_LIMITS.name: is_adopted}}
-    (await backend.apply(c.SetConfigEntry("mesh", "mesh", entry))).unwrap()
-    await asyncio.sleep(1)
-
-
-@asynccontextmanager
-async def following(limits: ConfiguredLimits, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalBackend]:
-    monkeypatch.setattr(module, "time", loop_clock())
-    backend = LocalBackend()
-    job = asyncio.create_task(limits.follow_choice(backend))
-    yield backend
-    assert job.cancel()
-
-
 @in_virtual_time
 async def test_limits_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:
     limits = ConfiguredLimits(config(RequestLimits()), "s1", is_server=True)
-    async with following(limits, monkeypatch) as backend:
-        await adopt(backend)
-        limits.configure(config(ENFORCING, multiplier=3))
-        await asyncio.sleep(1)
-        assert (admitted(limits), limits.raft_multiplier()) == ([BURST_S, 2 * BURST_S, 5], 3)
-        await asyncio.sleep(3)
-        assert admitted(limits) == [3, 6, 3]
-        for query in ("SessionRenew", "session.info", "acl.resolve"):
-            assert admitted(limits, PARTY._replace(query=query)) == [100] * 3
-        await adopt(backend, is_adopted=False)
-        assert (admitted(limits), limits.raft_multiplier(), limits.is_limiting) == ([100] * 3, 1, False)
-        await adopt(backend)
-        assert limits.is_limiting
-        limits.configure(config(RequestLimits()))
-        assert (admitted(limits), limits.raft_multiplier(), limits.is_limiting) == ([100] * 3, 1, False)
+    monkeypatch.setattr(module, "time", loop_clock())
+    limits.configure(config(ENFORCING, multiplier=3))
+    await asyncio.sleep(1)
+    assert (admitted(limits), limits.raft_multiplier()) == ([BURST_S, 2 * BURST_S, 5], 3)
+    await asyncio.sleep(3)
+    assert admitted(limits) == [3, 6, 3]
+    for query in ("SessionRenew", "session.info", "acl.resolve"):
+        assert admitted(limits, PARTY._replace(query=query)) == [100] * 3
+    assert limits.is_limiting
+    limits.configure(config(RequestLimits()))
+    assert (admitted(limits), limits.raft_multiplier(), limits.is_limiting) == ([100] * 3, 1, False)
 
 
 @pytest.mark.parametrize(("mode", "is_server"), [("permissive", True), ("disabled", True), ("enforcing", False)])
@@ -78,7 +55,6 @@ async def test_limits_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_otherwise_only_the_rpc_rate_rejects(
     monkeypatch: pytest.MonkeyPatch, mode: str, is_server: bool
 ) -> None:
+    monkeypatch.setattr(module, "time", loop_clock())
     limits = ConfiguredLimits(config(RequestLimits(mode, 1, 1, 1, 5)), "n1", is_server=is_server)
-    async with following(limits, monkeypatch) as backend:
-        await adopt(backend)
-        assert admitted(limits) == [100, 100, 5]
+    assert admitted(limits) == [100, 100, 5]

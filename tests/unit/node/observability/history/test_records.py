@@ -242,12 +242,10 @@ async def test_a_search_ends_at_its_deadline(server, monkeypatch):
         await server.listing(viewer=viewer(""))
 
 
-async def test_old_values_need_write_permission_after_opting_in(server):
+async def test_old_values_need_write_permission(server):
     reader, writer = (viewer(f'key_prefix "" {{ policy = "{access}" }}') for access in ("read", "write"))
     server.write(c.KVSet("password", b"hunter2"))
     deleted = server.write(c.KVDelete("password"))
-    assert "hunter2" in repr(await server.listing(viewer=reader))
-    reader, writer = (replace(item, needs_write=True) for item in (reader, writer))
     listing = await server.listing(viewer=reader)
     assert ("hunter2" in repr(listing), [entry.can_undo for entry in listing.entries]) == (False, [False, False])
     assert await server.undo(deleted, reader) == ["its old values need write permission"]

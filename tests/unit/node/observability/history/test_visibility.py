@@ -5,20 +5,17 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from node.backend.protocol import history_rpcs as h
-from node.config.settings import HistorySettings
 from node.observability.history import rows, streams
 from node.observability.history.capture import UNNAMED, _named_by
-from node.observability.history.recorder import Recorder
 from node.observability.history.selection import Viewer
 from node.observability.history.survey import NAMES_SEARCHED_MAX, _may_hide_a_change, needles_for
-from node.security.ca.key_ring import KeyRing
 from raftstate.acl import DENY, compile_rules, parse_rules
 
 GAP = h.Gap(after_index=0, last_index=10, since=0.0, until=0.0, reason="")
 
 
 def viewer(rules):
-    return Viewer(compile_rules(parse_rules(rules), DENY), needs_write=True)
+    return Viewer(compile_rules(parse_rules(rules), DENY))
 
 
 def test_a_query_without_a_name_is_visible_only_to_a_management_token():
@@ -68,7 +65,3 @@ def test_many_objects_are_searched_by_their_common_prefix_or_their_kind():
     keys = [(h.KEY, f"app/{number}", "") for number in range(NAMES_SEARCHED_MAX)]
     assert len(needles_for(keys)) == NAMES_SEARCHED_MAX
     assert needles_for([*keys, (h.ROLE, "ops", ""), (h.ROLE, "dev", "")]) == [b"app/", b"role"]
-
-
-def test_old_values_need_no_write_permission_before_a_cluster_asks_for_it(tmp_path):
-    assert not Recorder(tmp_path, KeyRing(bytes(32)), HistorySettings(), lambda: None).values_need_write

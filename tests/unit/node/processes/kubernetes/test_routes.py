@@ -21,6 +21,7 @@ from raftstate.model.proxy.transparent import ClusterIpRoute, MeshService
 from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.kubernetes import KubernetesPod
 from raftstate.state import commands as c
+from raftstate.state.commands import DeleteConfigEntry
 from raftstate.state.levels import required_level
 from tests.support.system.pods import SYNC_NODE, PodCluster, pod_cluster
 from tests.support.traffic.instances import SUBSETS
@@ -189,7 +190,7 @@ async def test_an_undeclared_port_of_a_pod_stays_in_the_mesh(tmp_path: Path) -> 
         assert targets(upstream) == [("k8s_shop_db", "port_4369")]
 
 
-async def test_a_cluster_ip_follows_its_services_entries_once_the_cluster_opts_in(tmp_path: Path) -> None:
+async def test_a_cluster_ip_follows_its_services_entries(tmp_path: Path) -> None:
     def pods(upstream: SidecarUpstream) -> dict[str, list[tuple[str, str]]]:
         by_subset = {id.partition(".")[0]: items for id, items in upstream.targets.items()}
         return {name: [(pod.service_id, pod.port_name or "") for pod in items] for name, items in by_subset.items()}
@@ -199,22 +200,16 @@ async def test_a_cluster_ip_follows_its_services_entries_once_the_cluster_opts_i
         async def write(kind: str, **fields: object) -> None:
             await cluster.node.put("/v1/config", {"Kind": f"service-{kind}", "Name": "api_shop", **fields})
 
-        async def opt_in(choice: bool) -> None:
-            await cluster.node.put(
-                "/v1/config", {"Kind": "mesh", "NewDefaults": {"kubernetes-service-routing": choice}}
-            )
-
         old = await cluster.pod("shop/default", "api", http=8080, sql=5432)
         await cluster.service("shop/api", IP, {80: "http", 5432: "sql"})
-        await write("defaults", Protocol="http")
-        await write("resolver", Subsets=SUBSETS, DefaultSubset="v1")
-        await write("splitter", Splits=[{"Weight": 50, "ServiceSubset": name} for name in SUBSETS])
         caller = await cluster.sidecar(await cluster.pod("shop/web", "web"))
         names = await routes(cluster, IP)
         before = await caller.upstream(names[80])
         assert (before.plan, before.protocol, before.mesh_name) == (None, "tcp", "api_shop")
 
-        await opt_in(True)
+        await write("defaults", Protocol="http")
+        await write("resolver", Subsets=SUBSETS, DefaultSubset="v1")
+        await write("splitter", Splits=[{"Weight": 50, "ServiceSubset": name} for name in SUBSETS])
         new = await cluster.pod("shop/next", "api", version="v2", http=9090, sql=5432)
         split = await caller.upstream(names[80], lambda item: pods(item).get("v2"))
         assert pods(split) == {"v1": [(old, "")], "v2": [(new, "")]}
@@ -222,5 +217,6 @@ async def test_a_cluster_ip_follows_its_services_entries_once_the_cluster_opts_i
         second = await caller.upstream(names[5432], lambda item: item.plan)
         assert (pods(second), second.protocol) == ({"v1": [(old, "sql")]}, "tcp")
 
-        await opt_in(False)
+        for kind in ("splitter", "resolver", "defaults"):
+            (await cluster.node.backend.apply(DeleteConfigEntry(f"service-{kind}", "api_shop"))).unwrap()
         assert len((await caller.upstream(names[80], lambda item: item.plan is None)).endpoints) == 2

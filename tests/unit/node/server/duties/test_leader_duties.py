@@ -415,7 +415,7 @@ async def test_expired_tokens_are_deleted_only_by_their_owner_and_with_an_agreed
 
 @pytest.mark.parametrize("recorded", [new_defaults.CREATED_BY_0_7, b"agent-limits drain-on-leave"])
 @in_virtual_time
-async def test_only_a_cluster_created_by_0_7_keeps_deleting_service_tokens(recorded: bytes) -> None:
+async def test_only_a_cluster_created_by_0_7_gets_a_name_added_to_its_defaults(recorded: bytes) -> None:
     async with leader() as server:
         await server.lead(is_leader=False)
         server.log.do(c.AddCARoot(CARoot(id="r1", name="root", root_cert="pem"), b"sealed"))

@@ -179,8 +179,6 @@ async def test_pod_labels_select_the_versions_of_a_kubernetes_service(node: Node
         (await node.backend.apply(command)).unwrap()
     await node.put("/v1/config", HTTP | {"Name": "orders_shop"})
     body = {"To": "app.kubernetes.io/version=2.0"}
-    assert "kubernetes-service-routing" in await node.put("/v1/canary/orders_shop", body, status=409)
-    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"kubernetes-service-routing": True}})
     status = json.loads(await node.put("/v1/canary/orders_shop", body))["Status"]
     assert status["Stable"]["HealthyInstances"] == status["Canary"]["HealthyInstances"] == 1
 
@@ -194,12 +192,7 @@ async def test_a_retried_start_succeeds_and_a_second_one_does_not(node: Node) ->
 THRESHOLDS = ("WarmUp", "ErrorMargin", "ClientErrorMargin", "P50Margin", "P95Margin")
 
 
-async def test_an_upgraded_cluster_keeps_its_margin_for_client_errors(node: Node) -> None:
-    assert (await start(node, "v2"))["Status"]["ClientErrorMargin"] == "1.5x,25%"
-
-
 async def test_thresholds_keep_the_defaults_that_a_request_omits(node: Node) -> None:
-    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"canary-client-errors": True}})
     defaults = (await start(node, "v2", "?dry-run=true"))["Status"]
     assert [defaults[name] for name in THRESHOLDS] == ["45s", "1.5x,1%", "1.2x,10%", "1.5x,10ms", "3x,100ms"]
     body = {"WarmUp": "2m", "ErrorMargin": ".5 %", "ClientErrorMargin": "2X", "P95Margin": "1s, 2.5x"}
