@@ -31,7 +31,7 @@ def warning_of(api: Api, change: dict[str, Any]) -> Iterator[None]:
 
 
 def _fetch(api: Api, changes: list[dict[str, Any]]) -> list[str] | None:
-    """Return None on any error: warnings never change a command's outcome, and older agents lack the endpoint."""
+    """Return None on any error: warnings never change a command's outcome, and Consul lacks the endpoint."""
     try:
         return api.copy_with(wait_s=min(api.wait_s, WAIT_S)).config.batch_warnings(changes)
     except UserFacingError:

@@ -48,7 +48,7 @@ def is_host_agent(address: str) -> bool:
 def trusted_address() -> str:
     """Return an address of this host's agent at which no other user can be listening.
 
-    That is the host socket. Agents up to 0.5.0 have none, so their port is used while their own user holds it.
+    That is the host socket. If the agent has none, its port is used while the data directory's owner holds it.
     """
     path = _host_socket()
     if not _is_listening(path) and _port_owners(agent_address()) == {data_dir().stat().st_uid}:

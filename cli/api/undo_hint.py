@@ -40,7 +40,7 @@ def print_undo_hint(args: Args, api: Api, operation: str) -> None:
     """Print the command that undoes an operation, and what it has deleted for good."""
     if called_as_consul() or args.boolean("json"):
         return
-    # The write has succeeded, whatever Consul, an older release or a reverse proxy responds here.
+    # The write has succeeded, whatever Consul or a reverse proxy responds here.
     with suppress(UserFacingError, LookupError, TypeError, ValueError):
         listing = api.copy_with(wait_s=0.0).history.entries({"operation": operation}).fetch(takes_s=LOOKUP_S)
         for entry in listing["Entries"]:

@@ -7,26 +7,23 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from difflib import SequenceMatcher
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
-from cli.errors import CliError, Rejected
+from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import Styled, echo, note, one_line, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.subject import Read
 from node.backend.protocol import audit_log_rpcs as rpcs
 from node.backend.protocol.audit_log_rpcs import Change, Listing, Record, ServerStatus, Verification
 from raftstate.clock import utc_now
-from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 CHANGES_SHOWN = 10
 HOURS = {"d": 24, "w": 7 * 24}
 JSON_FLAG = Flag("json", "print JSON", switch=True)
 
-T = TypeVar("T")
 
 commands = Commands()
 
@@ -47,15 +44,6 @@ def moment(text: str) -> str:
         return (utc_now() - _age(text)).isoformat()
     except (ValueError, OverflowError):
         raise ValueError("a duration such as 2h or 7d, or a time such as 2026-01-31T09:00") from None
-
-
-def _fetch(read: Read[T], takes_s: float) -> T:
-    try:
-        return read.fetch(takes_s=takes_s)
-    except Rejected as error:
-        if error.reason in (NOT_FOUND, UNSUPPORTED):  # 0.4.0 or older
-            raise CliError("this agent or its server has no audit log yet: upgrade it first") from None
-        raise
 
 
 def _require_enabled(servers: Sequence[ServerStatus]) -> None:
@@ -86,7 +74,7 @@ def list_records(args: Args) -> None:
     params = [(name, args.text(name)) for name in names if args.given(name)]
     params += [("limit", str(args.number("limit") if args.given("limit") else 50))]
     params += [("object", id) for id in args.texts("object")]
-    result = _fetch(Api.of(args).operator.audit_log(params), rpcs.LIST_TIMEOUT_S)
+    result = Api.of(args).operator.audit_log(params).fetch(takes_s=rpcs.LIST_TIMEOUT_S)
     listing = msgspec.convert(result, Listing)
     _require_enabled(listing.servers)
     if not print_if_json(args, result["Records"][::-1]):
@@ -199,7 +187,7 @@ def verify(args: Args) -> int:
 
     The exit code is 1 if a record was edited, removed or truncated, or if a server could not be checked.
     """
-    result = _fetch(Api.of(args).operator.audit_log_verification(), rpcs.VERIFY_TIMEOUT_S)
+    result = Api.of(args).operator.audit_log_verification().fetch(takes_s=rpcs.VERIFY_TIMEOUT_S)
     report = msgspec.convert(result, Verification)
     _require_enabled([scan.status for scan in report.servers])
     if print_if_json(args, result):

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from cli.api.client import Api
-from cli.errors import CliError
 from cli.terminal.output import one_line
 from raftstate.model.proxy.draining import InstanceCalls
 from raftstate.model.values.wording import join_names
@@ -15,12 +14,7 @@ from raftstate.model.values.wording import join_names
 
 def fetch_open_calls(api: Api, instances: Sequence[str] = ()) -> list[InstanceCalls]:
     """Return the calls of these instances, or of all on the host. Raises UserFacingError."""
-    rows = api.agent.open_calls(instances).find()
-    if rows is None:
-        raise CliError(
-            "this agent runs a release that cannot count open connections: upgrade it, or use lictor maint"
-        )
-    return msgspec.convert(rows, list[InstanceCalls])
+    return msgspec.convert(api.agent.open_calls(instances).fetch(), list[InstanceCalls])
 
 
 def is_busy(row: InstanceCalls) -> bool:
@@ -35,7 +29,7 @@ def describe_open_calls(rows: Iterable[InstanceCalls]) -> str:
 
 def _describe(row: InstanceCalls) -> str:
     if row.calls is None:
-        return "a proxy that does not report its connections (it hangs, or was started by an older release)"
+        return "a proxy that does not report its connections, and may hang"
     parts = []
     for noun, by_caller in (("request", row.calls.requests), ("TCP connection", row.calls.connections)):
         if count := sum(by_caller.values()):

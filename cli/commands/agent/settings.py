@@ -85,8 +85,6 @@ def _other_values(api: Api, name: str, value: str) -> tuple[dict[str, str], list
     except UserFacingError as error:
         return {}, [f"their reports cannot be read: {error}"]
     traffic = response.json()
-    if "OwnSettings" not in traffic:
-        return {}, ["the servers run an older release"]
     own = {row["Node"]: row["Values"] for row in traffic["OwnSettings"]}
     keepers = {node: values[name] for node, values in own.items() if values and values.get(name, value) != value}
     doubts = []

@@ -20,7 +20,7 @@ class Accounts:
 
     @cached_property
     def _clusters(self) -> list[KubernetesCluster]:
-        rows = self._api.kubernetes.clusters().find(absent=(400, 404, 501))  # as older releases do
+        rows = self._api.kubernetes.clusters().find(absent=(400, 404, 501))  # as Consul responds
         return msgspec.convert(rows or [], list[KubernetesCluster])
 
     def identity_of(self, reference: str) -> str:

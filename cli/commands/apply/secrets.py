@@ -28,7 +28,7 @@ def changed_secrets(
         except Rejected as error:
             if error.status not in (403, 404, 405):
                 raise
-            reason = "the token may not write them" if error.status == 403 else "the agent runs an older release"
+            reason = "the token may not write them" if error.status == 403 else "the agent lacks that endpoint"
             note(f"Warning: certificate secrets were not compared with the stored ones, because {reason}")
             break
         if paths:

@@ -91,7 +91,7 @@ def entries(api: Api) -> Iterator[Row]:
 
 
 def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
-    """Yield the entries of one kind; none if the agent runs an older release that does not know the kind."""
+    """Yield the entries of one kind; none if the agent, such as Consul, does not know the kind."""
     try:
         stored_entries = api.config.entries(kind).rows()
     except Rejected as error:
@@ -194,7 +194,7 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
 
 
 def without_pasted_keys(row: Row) -> Row:
-    """Remove the private keys that an agent before 0.4.0 returns in an entry or intention, and warn about them."""
+    """Remove the private keys that Consul returns in an entry or intention, and warn about them."""
     if row.kind in (KEY, POLICY, ROLE, INTENTIONS) or without_private_keys(row.fields) == row.fields:
         return row
     note(f"Warning: {row.kind} {row.name!r} contains a private key, which is omitted here. Replace that key")

@@ -164,7 +164,7 @@ def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeCo
 
 
 def _dns_address(agent_self: AgentSelf, node: NodeConfig | None) -> str:
-    """Return the address at which the agent says that it serves DNS. Agents of older releases do not say."""
+    """Return the address at which the agent says that it serves DNS."""
     address = node.dns_address if node is not None else LOOPBACK
     if urls := agent_self["DebugConfig"].get("DNSAddrs"):
         address = urlsplit(urls[0]).hostname or address
@@ -203,7 +203,7 @@ def _check_node(
     """Check this host's node. ``is_running``: its agent responded, but rejected the request for ``agent_self``."""
     if agent_self is not None:
         debug = agent_self["DebugConfig"]
-        if debug.get("DataDir"):  # agents of older releases do not report it
+        if debug.get("DataDir"):
             yield host.disk(Path(debug["DataDir"]), is_server=bool(debug["ServerMode"]))
     elif node is not None:
         yield host.disk(node.data_dir, is_server=node.is_server)

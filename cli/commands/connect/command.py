@@ -343,8 +343,6 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
         record_start(startup, SIDECAR + instance, token_file_of(args))
     warn_about_upstream_ports(api, [spec.registration(0) for spec in upstreams])
 
-    if namespace is not None and not startup.supports_namespaces:
-        raise CliError("the agent runs a release without the transparent proxy: upgrade it, or declare upstreams")
     needs_ttl_check = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
     if needs_ttl_check:
         register_check(api, instance)

@@ -8,10 +8,11 @@ import msgspec
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.audit_log import JSON_FLAG, moment
-from cli.commands.history.output import calling, local_time, print_change
+from cli.commands.history.output import local_time, print_change
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import Styled, echo, note, one_line
+from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import SEARCH_S
 from node.backend.protocol.audit_log_rpcs import Actor
@@ -48,7 +49,7 @@ def history(args: Args) -> None:
     params += [(name, args.text(name)) for name in ("prefix", "service", "since", "until") if args.given(name)]
     if args.given("limit"):
         params.append(("limit", str(args.number("limit"))))
-    with calling("Searching the history"):
+    with Progress("Searching the history"):
         listing = Api.of(args).history.entries(params).fetch(takes_s=SEARCH_S)
     if print_if_json(args, listing):
         return
@@ -105,7 +106,7 @@ def purge(args: Args) -> None:
     if args.text("prefix"):
         selector.append(("prefix", args.text("prefix")))
     api = Api.of(args)
-    with calling("Purging"):
+    with Progress("Purging"):
         result = api.history.purge(selector or [("all", "")])
         for name, value in selector:
             if not api.history.entries({name: value, "limit": "1"}).fetch(takes_s=SEARCH_S)["Entries"]:

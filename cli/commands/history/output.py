@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from cli.errors import CliError, Rejected
 from cli.terminal.output import Styled, echo, one_line
-from cli.terminal.progress import Progress
 from node.backend.protocol.history_rpcs import NOT_KEPT, WITHHELD
-from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 if TYPE_CHECKING:
     from node.api.client.results import HistoryChange
@@ -21,18 +16,6 @@ _COLOURS = {
     **dict.fromkeys(("-", "deleted", "delete", "deregistered", "critical", "rolled-back", "lost", "revoked"), "red"),
     " ": "dim",
 }
-
-
-@contextmanager
-def calling(step: str) -> Iterator[None]:
-    """Show progress during a call, and explain the errors of older releases."""
-    try:
-        with Progress(step):
-            yield
-    except Rejected as error:
-        if error.reason in (NOT_FOUND, UNSUPPORTED):
-            raise CliError("this agent or a server is too old for this command: upgrade it first") from None
-        raise
 
 
 def print_change(change: HistoryChange, action: str, indent: str = "") -> None:

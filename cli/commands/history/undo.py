@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 from cli.api.client import API_FLAGS, Api
 from cli.api.undo_hint import print_undo_hint, undo_command
 from cli.commands.audit_log import moment
-from cli.commands.history.output import calling, local_time, print_change
+from cli.commands.history.output import local_time, print_change
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import Styled, echo, note, one_line
+from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import UNDO_S
 
@@ -65,7 +66,7 @@ def undo(args: Args) -> None:
     write, objects = _write_and_objects(args)
     params = [("object", id) for id in objects]
     params += [(name, args.text(name)) for name in ("prefix", "to") if args.given(name)]
-    with calling("Comparing the history with the current state"):
+    with Progress("Comparing the history with the current state"):
         read = api.history.undo_plan(write, params) if write else api.history.restore_plan(params)
         plan = read.fetch(takes_s=UNDO_S)
     if not args.boolean("json"):
@@ -84,7 +85,7 @@ def undo(args: Args) -> None:
         params.append(("partial", ""))
     if reviewed := plan.get("Reviewed"):
         params.append(("reviewed", str(reviewed)))
-    with calling("Reverting"):
+    with Progress("Reverting"):
         result = (partial(api.history.undo, write) if write else api.history.restore)(params)
     if not print_if_json(args, {**result, "Changed": True}):
         _print_skipped(item for item in result.get("Skipped", []) if item not in plan.get("Skipped", []))

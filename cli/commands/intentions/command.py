@@ -196,8 +196,7 @@ def _verdict(result: IntentionCheck) -> Styled:
     plain = _VERDICTS["allowed" if result["Allowed"] else "denied"]
     if called_as_consul():
         return plain
-    # Agents up to 0.9.0 send no verdict.
-    return _VERDICTS.get(result.get("Verdict", "some-requests" if result.get("ByRequest") else ""), plain)
+    return _VERDICTS.get(result.get("Verdict", ""), plain)  # Consul sends no verdict
 
 
 def _warn_of_revocations(api: Api, *references: str) -> None:

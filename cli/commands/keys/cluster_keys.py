@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING
 from cli.api.client import API_FLAGS, Api
 from cli.api.outages import read_patiently
 from cli.commands.keys.recovery import ensure_recovery_file
-from cli.errors import CliError, Rejected, UsageError
+from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, print_table
 from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.keys import CHANGE_S
 from node.waiting import polls
-from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 if TYPE_CHECKING:
     from node.api.client.results import KeyRingStatus
@@ -31,12 +30,7 @@ commands = Commands()
 
 def read_status(api: Api) -> KeyRingStatus:
     """Return the status of the key ring. Raises UserFacingError."""
-    try:
-        return api.keys.status().fetch(takes_s=CHANGE_S)
-    except Rejected as error:
-        if error.reason in (NOT_FOUND, UNSUPPORTED):  # 0.4.0 or older
-            raise CliError("this agent or the leader has no key ring yet: upgrade it and all servers first") from None
-        raise
+    return api.keys.status().fetch(takes_s=CHANGE_S)
 
 
 def poll_status(api: Api) -> KeyRingStatus:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,12 +17,6 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kubernetes import PodSummary
 from raftstate.model.values.pod_identity import Account, Pins, parse_account, pin_problem
 
-if TYPE_CHECKING:
-    from node.api.client.results import MemberRow
-
-
-_FIRST_RELEASE = (0, 6)
-_ALIVE = 1
 _WHERE = "lictor kubernetes setup"
 _KINDS = "serviceaccounts,pods,deployments,statefulsets,daemonsets,jobs,cronjobs"
 
@@ -66,12 +59,6 @@ class Namespaces:
         self._cluster = cluster
         self._routed = routed
         self._former = set(by_account) - routed.keys()
-        older = list(filter(_is_older, api.agent.members().rows()))
-        self._older_nodes = [row["Name"] for row in older]
-        self.is_upgraded = not any(
-            row["Tags"]["role"] == "consul" or row["Name"].startswith(f"{cluster}-") for row in older
-        )
-        """Whether the servers and the cluster's agents can route by Service."""
 
     def decide(self, choices: Choices) -> dict[str, dict[str, str]]:
         """Return the namespaces to route by Service, with their pins. It prints the effects, and changes nothing."""
@@ -79,11 +66,9 @@ class Namespaces:
         if unlisted := sorted(set(choices.migrated) - listed):
             raise UsageError(f"{_WHERE}: -migrate {unlisted[0]}: list it in -namespaces too")
         migrated = self._former.intersection(choices.migrated)
-        if migrated and self._older_nodes:
-            raise CliError(f"-migrate needs this release on every node: first upgrade {name_list(self._older_nodes)}")
         # A namespace that is no longer listed keeps its pins, so that listing it again renames nothing.
         kept = {name for name, pins in self._routed.items() if pins or name in listed}
-        routed = kept | migrated | (listed - self._former if self.is_upgraded else set())
+        routed = kept | migrated | (listed - self._former)
         if stray := [account for account in choices.names if account.namespace not in routed]:
             raise UsageError(
                 f"{_WHERE}: {stray[0]} needs its namespace in -namespaces, and in -migrate if it is older"
@@ -165,11 +150,3 @@ def _injected_accounts(item: Json) -> Iterator[str]:
         yield from _injected_accounts(template)
     elif SERVICE_ANNOTATION in annotations or annotations.get(f"{PREFIX}connect-inject", "false") != "false":
         yield spec.get("serviceAccountName", "default")
-
-
-def _is_older(member: MemberRow) -> bool:
-    """Whether a member is a running Lictor agent that cannot route by Service."""
-    version = member["Tags"].get("lictor")
-    if not version or member["Status"] != _ALIVE:
-        return False
-    return tuple(map(int, version.split(".")[:2])) < _FIRST_RELEASE

@@ -76,7 +76,7 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
         api.acl.auth_methods.update(name, method)
     else:
         api.acl.auth_methods.create(method)
-    _put_sync_policy(api, cluster, is_upgraded=namespaces.is_upgraded)
+    _put_sync_policy(api, cluster)
     _put_rules(api, name, own, choices.namespaces, routed, rules)
     _put_join_token(api, kubectl, cluster)
 
@@ -142,19 +142,13 @@ def _create_reviewer(kubectl: Kubectl, namespace: str) -> tuple[str, str]:
     raise CliError(f"Kubernetes has not put a token into the Secret {REVIEWER}: check its controller manager")
 
 
-def _put_sync_policy(api: Api, cluster: str, *, is_upgraded: bool) -> None:
-    """See `node.backend.acl.catalog_sync`. Agents and servers of 0.5.0 require write access to all services
-    instead."""
+def _put_sync_policy(api: Api, cluster: str) -> None:
+    """See `node.backend.acl.catalog_sync`."""
     own = SYNC_PREFIX + cluster
     name = auth_method_of(cluster)
     existing = api.acl.policies.by_name(name).find()
     rules = f'node "{own}" {{ policy = "write" }}\nnode_prefix "" {{ policy = "read" }}\n'
-    if is_upgraded:
-        rules += f'service "{own}" {{ policy = "write" }}\nservice_prefix "" {{ policy = "read" }}\n'
-    elif existing is not None:
-        return
-    else:
-        rules += 'service_prefix "" { policy = "write" }\nmesh = "write"\n'
+    rules += f'service "{own}" {{ policy = "write" }}\nservice_prefix "" {{ policy = "read" }}\n'
     policy = {"Name": name, "Description": f"Catalog sync of the Kubernetes cluster {cluster}", "Rules": rules}
     if existing is None:
         api.acl.policies.create(policy)

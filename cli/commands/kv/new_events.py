@@ -55,7 +55,7 @@ class NewEvents:
         if self._is_first and self._begins_with_list:
             return False
         age_s: float | None = event.get(_AGE)
-        if age_s is None:  # from Consul, or from Lictor up to 0.11.0
+        if age_s is None:  # from Consul, or stored without its time
             return not self._knows_list
         return now - age_s < self._started_at
 

@@ -148,9 +148,9 @@ def force_leave(args: Args) -> None:
 
 
 def _datacenter_of(headers: Mapping[str, str]) -> str:
-    """Return the datacenter that a WAN request affected. Older agents accept such requests without acting."""
+    """Return the datacenter that a WAN request affected. Consul does not name it."""
     if "X-Lictor-Datacenter" not in headers:
-        raise CliError("this agent runs a release without WAN federation: upgrade it")
+        raise CliError("the agent did not name the affected datacenter. Check the result: lictor members -wan")
     return str(headers["X-Lictor-Datacenter"])
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from cli.api.client import API_FLAGS, Api
-from cli.api.member_versions import mixed_versions
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_if_json
@@ -34,8 +33,3 @@ def expel(args: Args) -> None:
     echo(f"  Deregistered instances: {', '.join(result['Instances']) or 'none'}")
     for warning in result["Warnings"]:
         note(f"Warning: {warning}")
-    if not args.given("datacenter") and (mixed := mixed_versions(api.agent.members().fetch())):
-        note(
-            f"Warning: {mixed}. Proxies older than 0.5.0 still accept its service certificates: revoke each instance "
-            "with lictor identity revoke -service-id ID"
-        )

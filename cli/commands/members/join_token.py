@@ -9,7 +9,7 @@ from typing import Any
 from cli.api.client import API_FLAGS, Api
 from cli.api.host_defaults import is_host_agent
 from cli.api.undo_hint import undoable
-from cli.errors import CliError, UsageError
+from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import echo, make_stdout_private, note, print_table
 from cli.terminal.rows import print_if_json
@@ -82,11 +82,6 @@ def create(args: Args) -> None:
     api = Api.of(args)
     body = _body(args, api)
     join_token = api.hosts.create_join_token(body)
-    if "Name" in body and join_token.get("Name") is None:
-        raise CliError("the agent runs a release that cannot store or limit join tokens: upgrade it")
-    if "Ephemeral" in body and join_token.get("Ephemeral") is None:
-        api.hosts.revoke_join_token(body["Name"])
-        raise CliError("the agent runs a release without ephemeral hosts: upgrade it")
     if names:
         join_token["Token"] = _with_servers(join_token["Token"], names)
     make_stdout_private()

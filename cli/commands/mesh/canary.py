@@ -260,11 +260,10 @@ def _print_details(status: CanaryStatus) -> None:
     if current := len(steps) if status["State"] == "promoted" else status["Step"]:
         steps[current - 1] = f"[{steps[current - 1]}]"
     echo(f"Steps: {' '.join(steps)}, each with at least {status['Every']} and {status['MinCalls']} calls")
-    if status.get("WarmUp"):  # release 0.7.0 does not report these
-        echo(
-            f"Margins: errors {status['ErrorMargin']}; 4xx {status['ClientErrorMargin']}; "
-            f"p50 {status['P50Margin']} and p95 {status['P95Margin']}, after a warm-up of {status['WarmUp']}"
-        )
+    echo(
+        f"Margins: errors {status['ErrorMargin']}; 4xx {status['ClientErrorMargin']}; "
+        f"p50 {status['P50Margin']} and p95 {status['P95Margin']}, after a warm-up of {status['WarmUp']}"
+    )
     echo()
     rows = [("stable", *_figures(status["Stable"])), ("canary", *_figures(status["Canary"]))]
     print_table(("Version", "Healthy", "Calls", "Errors", "p50", "p95", "4xx"), rows)

@@ -144,7 +144,7 @@ def problem_lines(rows: Sequence[Problem]) -> Iterator[tuple[str, str]]:
         yield f"- {label}{one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
         if row["Remedy"]:
             yield f"  To fix it: {one_line(row['Remedy'])}", ""
-        if calls := row.get("FailingCalls"):  # agents up to 0.5.0 omit them
+        if calls := row.get("FailingCalls"):
             yield f"  Failing calls: {one_line(_calls_text(calls))}", ""
     if omitted:
         yield f"… and {omitted} more: lictor status -json, or lictor ui", ""

@@ -118,18 +118,6 @@ _SIDECAR_COLUMNS: Columns[ProxyState] = {
 }
 
 
-def _mark_older_agents(api: Api, sidecars: list[ProxyState]) -> None:
-    """If other clusters are linked, add a problem to the sidecars whose agent is too old to know about them."""
-    # Only an older agent reports no connection state. An older server omits the field, and has no links.
-    older = [item for item in sidecars if item.get("Connected", True) is None and not item["Trouble"]]
-    if not older:
-        return
-    status = mesh_status(api)
-    if status.get("Datacenters") or status.get("Peerings"):
-        for item in older:
-            item["Trouble"] = "cannot make or accept calls between clusters: its agent runs an older release"
-
-
 @commands.add("sidecars", *READ_FLAGS, example="-json")
 def sidecars(args: Args) -> None:
     """List the sidecars on all hosts, unhealthy ones first.
@@ -139,7 +127,6 @@ def sidecars(args: Args) -> None:
     api = Api.of(args)
     response = api.mesh.traffic().send()
     rows = response.json()["Sidecars"]
-    _mark_older_agents(api, rows)
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
     print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if response.is_filtered else NO_SIDECARS)
     if response.is_filtered:

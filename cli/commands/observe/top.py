@@ -85,7 +85,7 @@ def build_view(traffic: MeshTraffic, leader: str) -> View:
             service[name] = round(service[name] + pair[name], 3)
         for quantile in ("P50Ms", "P99Ms"):
             service[quantile] = max(service[quantile], pair[quantile])
-    for merged in traffic.get("Latencies", ()):  # servers up to 0.6.0 have only those of each caller
+    for merged in traffic.get("Latencies", ()):
         if merged["Service"] in by_service:
             by_service[merged["Service"]].update(merged)
     denied = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)

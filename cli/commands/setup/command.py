@@ -505,10 +505,7 @@ def _start_agent(
             reject_if_locked_out()
             _reject_missing_data(directory, node)
             return "the cluster does not list it as alive"
-        if (step := pending_step(api)) is not None:
-            return step
-        is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()  # up to 0.12.0
-        return "" if is_member else "it is not a voter yet"
+        return pending_step(api)
 
     try:
         await_ready(supervisor, unit, problem)

@@ -153,8 +153,6 @@ def _refused_renewal(directory: Path) -> str:
     """Return why the servers have refused to renew the agent's certificate; empty if they have not."""
     if (status := _agent_status(directory)) is None:
         return ""
-    if "CertificateRenewal" not in status:  # up to 0.8.0; that agent was running before this command
-        return "if the clocks are right, its log says why"
     renewal = status["CertificateRenewal"]
     return renewal["Error"].partition(". ")[0] if renewal["IsRefused"] else ""  # without the servers' own advice
 

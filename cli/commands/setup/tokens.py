@@ -45,7 +45,7 @@ def fetch_service_token(api: Api, directory: Path, service: str) -> str:
         return ""
     try:
         secret = str(api.hosts.request_service_token(service, host_token)["SecretID"])
-    except Rejected:  # an older release, or a token that may not operate this host
+    except Rejected:  # a token that may not operate this host
         return ""
     if secret:
         with as_owner(directory):

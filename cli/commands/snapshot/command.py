@@ -292,7 +292,7 @@ def _run_on(path: Path, command: list[str], timeout_s: float) -> None:
 
 @contextmanager
 def _recording_failure(api: Api) -> Iterator[None]:
-    """Tell the cluster of a failed upload. Releases up to 0.6.0 cannot record it."""
+    """Tell the cluster of a failed upload."""
     try:
         yield
     except UserFacingError:
@@ -308,7 +308,7 @@ def _record(api: Api, interval_s: float, pruned: Pruned, *, encrypted: bool) -> 
             interval_s, encrypted=encrypted, removed=len(pruned.removed), foreign=len(pruned.foreign)
         )
     except UserFacingError as error:
-        if error.reason != UNSUPPORTED:  # up to 0.4.0, an agent responds with 404, and a server with this
+        if error.reason != UNSUPPORTED:  # the cluster keeps no record of backups
             note(f"Warning: lictor status will not show this backup: {error}")
 
 

@@ -26,11 +26,11 @@ def requirement_of_cluster(api: Api, *, encrypted: bool) -> str:
         status = api.snapshots.status().fetch()
     except UserFacingError:
         return _MAY_NEED_KEYS  # the snapshot is saved all the same
-    is_derived = status.get("KeyFromEncrypt")  # servers up to 0.5.0 omit it
+    is_derived = status["KeyFromEncrypt"]
     recovery_key = base64.b64decode(status["RecoveryKey"])
     if is_derived and not encrypted:
         return ""
-    if is_derived is None or recovery_key:
+    if recovery_key:
         return requirement_of_state(recovery_key)
     return _NEEDS_KEYS
 

@@ -55,7 +55,7 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     try:
         usage = api.mesh.token_users().fetch()
     except UserFacingError:
-        usage = {"Users": [], "Unknown": ["this cluster"]}  # an older release
+        usage = {"Users": [], "Unknown": ["this cluster"]}
     own_id = _own_accessor_id(api)
     note(f"Warning: the snapshot lacks {len(lost)} of the current ACL tokens, so the restore deletes them:")
     for line in _lines(lost, [{"AccessorID": own_id, "Kind": "command", "Node": "", "Name": ""}, *usage["Users"]]):

@@ -29,13 +29,13 @@ STALL_S = 15.0
 """The timeout of a probe, unless ``-wait`` is longer."""
 PROBE_INTERVAL_S = 2.0
 IDLE_TIMEOUT_S = TRANSFER_LIMIT_S + 30.0
-"""Only expires with an older agent, which may not enforce the limit itself."""
+"""Only expires with an agent that does not enforce the limit itself, such as Consul."""
 BLOCK_BYTES = 8192
 NOT_SAVED = "The snapshot was not saved"
 NOT_RESTORED = "The restore was not applied"
 MAYBE_RESTORED = "The restore may have been applied, or may still be applied, so check the cluster's state first"
 _REQUEST_ID_ADVICE = re.compile(r"(:|\. A) retry with the same .*")
-"""Nodes before 0.4.0 add this advice, which does not apply to a restore. Their texts no longer change."""
+"""The error for an unknown outcome may end with this advice, which does not apply to a restore."""
 
 
 class _AgentStalled(NoAgent):
@@ -133,7 +133,7 @@ def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *,
 
 
 def _restore_error(response: Response[object], *, is_sent: bool) -> UserFacingError:
-    """Convert an error response. It has no outcome if it is from an older agent, or precedes the handler."""
+    """Convert an error response. It has no outcome if it is from Consul, or precedes the handler."""
     outcome = response.headers.get(OUTCOME_HEADER)
     error = error_for(response.status, response.body, response.headers.get(REASON_HEADER))
     text = _REQUEST_ID_ADVICE.sub("", response.text)

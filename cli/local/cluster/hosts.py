@@ -7,14 +7,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from cli.api.local_nodes import process_stat
-from cli.errors import CliError, Rejected, UserFacingError
+from cli.errors import CliError, UserFacingError
 from cli.local.cluster.ports import listeners
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from cli.terminal.output import one_line
 from node.waiting import polls
-from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow, PartitionedProxy
@@ -111,13 +110,7 @@ class Host:
 
     def proxies(self) -> list[PartitionedProxy]:
         """Return what the agent knows of its proxies. Raises UserFacingError."""
-        try:
-            return self.cluster.api(self.node, _API_WAIT_S).operator.partitioned_proxies().fetch()
-        except Rejected as error:
-            if error.reason not in (NOT_FOUND, UNSUPPORTED):
-                raise
-            command = f"lictor cluster restart {self.node}{self.cluster.layout.dir_argument}"
-            raise CliError(f"{self.node} runs an older release. First: {command}") from None
+        return self.cluster.api(self.node, _API_WAIT_S).operator.partitioned_proxies().fetch()
 
     def running_instances(self) -> list[str]:
         """Return the declared instances and gateways whose proxies run."""

@@ -25,10 +25,9 @@ def is_passing_liveness(check: Check) -> bool:
     return check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING and check.get("Output") != AWAITED_OUTPUT
 
 
-def pending_step(api: ApiClient) -> str | None:
-    """Return why the agent is not ready, or "". None if it runs a release up to 0.12.0. Raises UserFacingError."""
-    response = api.agent.pending_step().send(accepted=(403, 404, 429))
-    return response.json() if response.status in (200, 429) else None
+def pending_step(api: ApiClient) -> str:
+    """Return why the agent is not ready, or "". Raises UserFacingError."""
+    return api.agent.pending_step().fetch(accepted=(429,))
 
 
 def restart_obstacle(api: ApiClient, server: str) -> str:

@@ -2224,6 +2224,47 @@ class TransparentProxy(TypedDict):
     DialedDirectly: NotRequired[bool]
 
 
+class TxnError(TypedDict):
+    """`node.api.http.endpoints.txn.TxnError`."""
+
+    OpIndex: NotRequired[int]
+    What: NotRequired[str]
+
+
+class TxnKVRow(TypedDict):
+    """`node.api.http.endpoints.txn.TxnKVRow`."""
+
+    CreateIndex: NotRequired[int]
+    Flags: NotRequired[int]
+    Key: NotRequired[str]
+    LockIndex: NotRequired[int]
+    ModifyIndex: NotRequired[int]
+    Session: NotRequired[str]
+    Value: NotRequired[str | None]
+
+
+class TxnResponse(TypedDict):
+    """`node.api.http.endpoints.txn.TxnResponse`."""
+
+    Backend: NotRequired[int]
+    ConsistencyLevel: NotRequired[str]
+    Errors: NotRequired[list[TxnError] | None]
+    Index: NotRequired[int]
+    KnownLeader: NotRequired[bool]
+    LastContact: NotRequired[int]
+    NotModified: NotRequired[bool]
+    Results: NotRequired[list[TxnResult] | None]
+
+
+class TxnResult(TypedDict):
+    """`node.api.http.endpoints.txn.TxnResult`."""
+
+    Check: NotRequired[Check]
+    KV: NotRequired[TxnKVRow]
+    Node: NotRequired[NodeRow]
+    Service: NotRequired[ServiceRow]
+
+
 class UncountedCaller(TypedDict):
     """`node.observability.traffic.uncounted.UncountedCaller`."""
 

@@ -528,22 +528,6 @@ def test_a_directory_of_0_12_works_without_a_restart_and_its_copy_is_recognized(
         assert color(copy) == "blue"
 
 
-def test_down_deletes_only_the_certificates_that_nodes_of_0_12_have_rewritten(project):
-    up = f"cluster up -servers 1 -clients 1 -port-offset {cluster_offset(1, 1)}"
-    run_released(project, up)
-    tls = project.directory / "lictor-data/tls"
-    wait_until(lambda: project.run("tls ca status -http-addr server-1", code=None).returncode == 0)  # it can renew
-    shutil.rmtree(tls.parent)
-    wait_until(lambda: (tls / "server-1.pem").exists() or (tls / "client-1.pem").exists())
-    own_files = [tls / "site.pem", tls.parent / "backup.snap", tls.parent / "data/server-1/notes"]
-    for file in own_files:
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.touch()
-    follow(project, project.run("cluster status", code=1))
-    assert all(file.exists() for file in own_files)
-    project.run(up)
-
-
 def test_apps_do_not_inherit_the_shells_other_cluster(project, monkeypatch):
     write(project, "[services.app]\ncommand = \"sh -c 'env > app.env; exec sleep 600'\"\n")
     monkeypatch.setenv("LICTOR_CLUSTER_DIR", "other")

@@ -72,7 +72,7 @@ class Forwarding:
         The values go into files that root runs, so an unprivileged agent must not be able to choose their text.
         """
         if settings.get("DNSDomain") is None:
-            raise CliError("the agent is too old to report its DNS domain: upgrade and restart it")
+            raise CliError("the agent does not report its DNS domain")
         if not settings["DNSAddrs"]:
             raise CliError("the agent does not serve DNS: set its dns_port, and restart it")
         names = filter(None, (settings["DNSDomain"], settings["DNSAltDomain"], OWN_DOMAIN))

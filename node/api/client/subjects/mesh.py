@@ -28,7 +28,7 @@ class Mesh(Subject):
     """``api.mesh``."""
 
     def nodes(self) -> Read[MeshNodes]:
-        """Which nodes are alive, and who leads. Releases up to 0.9.0 lack it."""
+        """Which nodes are alive, and who leads."""
         return self._read("/v1/mesh/nodes")
 
     def traffic(self) -> Read[MeshTraffic]:

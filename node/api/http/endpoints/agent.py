@@ -335,7 +335,7 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
     if name == ctx.agent.options.node or await _stays_alive(ctx, name):
-        if request_id(request):  # Lictor's CLI; up to 0.3.0, it reports any 200 as a removal
+        if request_id(request):  # Lictor's CLI, for which this is an error
             raise HttpError(500, f"node {name!r} is alive: stop its agent first")
         warn(f"node {name!r} is alive and stays a member: run `lictor leave` on it, or stop its agent first")
         return empty({STILL_MEMBER_HEADER: "its agent is running"})

@@ -283,7 +283,7 @@ def test_a_diff_never_shows_a_private_key() -> None:
         assert "TWFkZVVw" not in "".join(diff_lines(change))
 
 
-def test_an_export_omits_private_keys_that_an_older_agent_returns(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_export_omits_private_keys_that_the_agent_returns(capsys: pytest.CaptureFixture[str]) -> None:
     key = "-----BEGIN PRIVATE KEY-----\nTWFkZVVwS2V5TWFkZVVwS2V5TWFkZVVwS2V5\n-----END PRIVATE KEY-----\n"
     clean = Row("service-defaults", "api", {"Protocol": "http"})
     assert without_pasted_keys(clean) is clean

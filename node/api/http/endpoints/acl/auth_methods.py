@@ -131,7 +131,7 @@ async def _rule_from_body(
 
 
 async def _warn_of_selector(ctx: Context, selector: str, method_name: str) -> None:
-    """Warn of mistakes that 0.3.0 accepted. The server rejects all others."""
+    """Warn of the mistakes that the server accepts."""
     result = await ctx.backend.query("acl.auth_method", {"name": method_name})
     if result.raw is None or (method := result.decode(AuthMethod)).type == KUBERNETES:
         return
