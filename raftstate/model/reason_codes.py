@@ -52,11 +52,7 @@ _BY_STATUS = {400: BAD_REQUEST, 401: ACLS_DISABLED, 403: PERMISSION_DENIED, 404:
               501: UNSUPPORTED, 504: TIMEOUT}  # fmt: skip
 _OLDER_MESSAGES = (
     (DATACENTER_UNREACHABLE, (500,), r"^No path to"),
-    (LOST_QUORUM, (500, 503), r"\d+ servers are down"),
     (NO_LEADER, (500, 503), r"No cluster leader"),
-    (UNKNOWN_OUTCOME, (500,), r"\boutcome (of .* )?is unknown"),
-    (TIMEOUT, (500,), r"no answer within the deadline"),
-    (UNREACHABLE, (503,), r"no server"),
     (TOKEN_UNVERIFIED, (403,), r"the token cannot be checked now"),
     (TOKEN_NOT_FOUND, (403,), r"ACL not found$"),
     (ACLS_DISABLED, (500,), r"ACL support disabled"),
@@ -68,7 +64,7 @@ _OLDER_MESSAGES = (
     (UNSUPPORTED, (400, 403, 500), r"UUID must be 36 characters"),  # Consul before 1.9 takes "exact" for an ID
     (UNSUPPORTED, (400, 500), r"must be enabled|can't find (method|service)|token replication is required"),
 )
-"""Consul and Lictor up to 0.4.0 send few codes or none. Their statuses and messages no longer change."""
+"""For errors that arrive without a code, as all of Consul's do."""
 
 
 def code_for_status(status: int) -> str:

@@ -37,8 +37,6 @@ def test_the_exit_code_follows_the_error_from_a_server_to_the_command(
     ("status", "text", "code"),
     [
         (500, "rpc error making call: No cluster leader", "no-leader"),
-        (500, "No cluster leader: 2 of 3 servers are down: a, b", "lost-quorum"),
-        (500, "the outcome of this write is unknown: read the state back", "unknown-outcome"),
         (403, "rpc error making call: ACL not found", "token-not-found"),
         (403, "Permission denied: the token cannot be checked now because no server responds", "token-unverified"),
         (403, "Permission denied: anonymous token lacks permission 'key:read'", "permission-denied"),
@@ -49,7 +47,7 @@ def test_the_exit_code_follows_the_error_from_a_server_to_the_command(
         (400, MISLEADING, "bad-request"),
     ],
 )
-def test_errors_of_consul_and_older_releases_are_recognized(status: int, text: str, code: str) -> None:
+def test_errors_without_a_code_are_recognized(status: int, text: str, code: str) -> None:
     assert reason_code(None, status, text) == code
 
 

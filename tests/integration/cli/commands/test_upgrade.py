@@ -14,6 +14,8 @@ from cli.commands.upgrade.changes import NOTES, PREVIOUS_RELEASE
 from cli.commands.upgrade.command import Member, upgrade_order
 from cli.main import main
 from node.version import LICTOR_VERSION
+from raftstate.model.rows.new_defaults import ALL_NAMES
+from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS
 from tests.support.api.fake_agent import FakeAgent, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
@@ -58,6 +60,8 @@ class Cluster:
                 if name != "web"
             ]
             return {"Healthy": True, "FailureTolerance": 1, "Servers": servers}
+        if path == "/v1/operator/new-defaults":
+            return ALL_NAMES
         if path == "/v1/agent/self":
             return {"Config": {"Datacenter": self.datacenter}, "DebugConfig": {}, "Member": {"Tags": {}}}
         node = path.rpartition("/")[2]
@@ -257,3 +261,13 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     assert ("name it with -from VERSION" in out, "behave" in out, NOTES[0] in out) == (True, False, False)
     assert NOTES[0] in preview_of(replies, capsys, cluster, "-from", PREVIOUS_RELEASE)
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
+
+
+def test_a_dry_run_names_each_retired_default_that_is_off(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out = preview_of({"/v1/operator/new-defaults": ["wait-for-app"]}, capsys, cluster)
+    for name, default in RETIRED_DEFAULTS.items():
+        is_named = f"- default {name}: it is off, and will always apply: {default.cost}" in out
+        assert is_named == (name != "wait-for-app")
+    assert 'To prepare: to keep the former behavior, set DrainTimeout = "0s"' in out

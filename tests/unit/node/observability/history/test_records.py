@@ -147,7 +147,8 @@ async def test_a_token_learns_nothing_of_what_it_may_not_read(server):
     for index in (hidden, 999):
         with pytest.raises(Refused, match=f"has no write {index}"):
             await server.undo(index, reader)
-    assert await server.undo(tree, reader) == []
+    assert await server.undo(tree, reader) == ["its old values need write permission"]
+    assert await server.undo(tree, viewer('key "app/open" { policy = "write" }')) == []
     assert "app/secret" not in server.store.kv.rows
 
 
