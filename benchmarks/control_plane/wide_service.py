@@ -98,7 +98,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
         agent = LocalAgent(backend, options(Path(folder)), None, None)
         await agent.leaves.start()
         views = agent.cache.views_for(me.id, me.service, "")
-        state = proxy_state(me, Capabilities(changes=not whole, routes=True))
+        state = proxy_state(me, Capabilities(changes=not whole))
         feed = SidecarFeed(state, agent.options, views, agent.leaves, agent.key_sets)
         updates = feed.updates()
         seen = backend.reads.subscribe(FOLLOWED, {"service": "wide"})

@@ -25,10 +25,10 @@ from raftstate.backoff import Backoff
 from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder
 from raftstate.model.proxy.sidecar_headers import (
-    CAPABILITY_HEADERS,
     LINEAGE_HEADER,
     NAMESPACED_HEADER,
     PID_HEADER,
+    PROXY_HEADERS,
     REPLACED_HEADER,
     REPLACES_HEADER,
     SHARED_HEADER,
@@ -401,7 +401,7 @@ class UpdateStream:
         return {
             "Content-Type": "application/json",
             PID_HEADER: str(os.getpid()),
-            **dict.fromkeys(CAPABILITY_HEADERS.values(), "1"),
+            **PROXY_HEADERS,
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),
             **({SHARED_HEADER: "1"} if self._shared else {}),

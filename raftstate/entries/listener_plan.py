@@ -146,8 +146,6 @@ class ListenerCompiler:
                 if (block := _listener(entry, "Name", name)) is not None:
                     listener = msgspec.convert({**block, "TLS": None}, Listener)
                     plan = self._api_gateway_plan(service, gateway, listener, source, datacenter)
-                    if feature := _port_feature(entry, block):
-                        plan = msgspec.structs.replace(plan, port_feature=feature)
                     addresses = listener.client_addresses
                     return (
                         plan
@@ -234,18 +232,6 @@ def _with_limits(plan: Plan, limits: list[tuple[str, Settings]]) -> Plan:
 def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
     listeners: Iterable[Entry] = (entry or {}).get("Listeners") or ()
     return next((listener for listener in listeners if str(listener.get(field, "")) == name), None)
-
-
-def _port_feature(gateway: Entry, listener: Entry) -> str:
-    """Return the first listener feature in use that release 0.3.0 does not support (`Plan.port_feature`)."""
-    tls = listener.get("TLS") or {}
-    features = {
-        "a shared port": sum(item.get("Port") == listener.get("Port") for item in gateway["Listeners"]) > 1,
-        "ProxyProtocol": any((listener.get("ProxyProtocol") or {}).values()),
-        "TLS passthrough": (tls.get("Mode") or "").lower() == "passthrough",
-        "TLS.ALPN": bool(tls.get("ALPN")),
-    }
-    return next((name for name, is_used in features.items() if is_used), "")
 
 
 def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:

@@ -14,7 +14,6 @@ from raftstate.entries import KINDS, BadEntry, check_entry, combined_problem, co
 from raftstate.entries.affected import Changes, Entries, apply_changes, references_of
 from raftstate.entries.any_case import AnyCaseEntries, EntryKey
 from raftstate.entries.checks import body_fields
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.kinds import kinds_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.plan import Plan
@@ -167,12 +166,11 @@ class StoredEntries:
 def chain(store: Store, service: str, datacenter: str = "", cluster: str = "", port: str = "") -> ReadResult:
     """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
-    For a gateway listener, this returns the flat plan that release 0.3.0 reads; `gateway_plan` returns the compact
-    form. ``cluster``: the linked cluster that an upstream selects. ``port``: the named port that it selects.
+    For a gateway listener, this is `gateway_plan`.
+    ``cluster``: the linked cluster that an upstream selects. ``port``: the named port that it selects.
     """
     if is_listener(service):
-        result = gateway_plan(store, service, datacenter)
-        return ReadResult(result.index, flat_plan(result.value), result.watch)
+        return gateway_plan(store, service, datacenter)
     source = StoredEntries(store)
     try:
         plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster, port=port)

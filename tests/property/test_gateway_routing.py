@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from fnmatch import fnmatchcase
 from typing import Any
@@ -10,16 +9,10 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.clusters.balancer import Balancer
 from proxy.http.rewrite import rewrite_target
-from proxy.message.head import RequestView
-from proxy.message.headers import headers_of
-from proxy.router.route import PlanRoute
-from proxy.router.routes import Routing
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.listener_plan import ListenerCompiler
-from raftstate.model.proxy.plan import Plan
 from tests.support.gateways.ingress import EntrySource, listener_plan
+from tests.support.gateways.routing import balancers, routing, take
 from tests.support.state.large_entries import hosts, prefix, rules
 from tests.support.timing.work import counted
 
@@ -47,18 +40,6 @@ route_sets = st.dictionaries(
 
 def with_routes(**routes: dict[str, Any]) -> Entries:
     return BASE | {("http-route", name): {"Parents": [{"Name": "edge"}], **one} for name, one in routes.items()}
-
-
-def balancers(plan: Plan) -> dict[str, Balancer]:
-    return {id: Balancer(random.random) for id in plan.targets}
-
-
-def routing(plan: Plan) -> Routing:
-    return Routing(plan, balancers(plan), random.Random(1).random)
-
-
-def take(table: Routing, path: str, host: str = "a.example", method: str = "GET") -> PlanRoute:
-    return table.request(RequestView(method.encode(), path.encode(), headers_of([(b"host", host.encode())])))
 
 
 def searched(routes: dict[str, Any], host: str, path: str, method: str) -> str:
@@ -89,11 +70,10 @@ def test_the_most_specific_rule_wins_after_any_changes(history: list[dict[str, A
         plan = compiler.plan("/edge/web", EntrySource(with_routes(**entries)), "dc1")
         assert plan == listener_plan(with_routes(**entries))
         updated.update(plan, balancers(plan))
-        older = routing(flat_plan(plan))
         for host in REQUEST_HOSTS:
             for path, method in (*((path, "GET") for path in PATHS), ("/a/b/c", "PUT")):
                 expected = searched(routes, host, path, method)
-                assert [take(one, path, host, method).service for one in (updated, older)] == [expected] * 2
+                assert take(updated, path, host, method).service == expected
 
 
 def test_a_request_costs_the_same_among_few_and_many_hosts_routes_and_paths() -> None:
@@ -111,12 +91,6 @@ def test_a_request_costs_the_same_among_few_and_many_hosts_routes_and_paths() ->
         return found
 
     assert all(many < few + 20 for few, many in zip(calls(10), calls(500), strict=True))  # more lengths to try
-
-
-def test_older_gateways_match_all_of_a_thousand_hosts() -> None:
-    table = routing(flat_plan(listener_plan(with_routes(big={"Hostnames": hosts(1000), "Rules": rules(3)}))))
-    assert {take(table, "/p2", host).service for host in hosts(1000)} == {"web"}
-    assert take(table, "/p2", "shop1000.example").service == ""
 
 
 def test_a_services_router_sees_the_request_after_the_rules_filters() -> None:
@@ -139,10 +113,9 @@ def test_a_services_router_sees_the_request_after_the_rules_filters() -> None:
 def test_the_weights_of_a_rule_and_of_a_services_splitter_multiply() -> None:
     entries = with_routes(r={"Rules": [{"Services": [{"Name": "web", "Weight": 3}, {"Name": "api"}]}]})
     entries["service-splitter", "web"] = {"Splits": [{"Weight": 80}, {"Weight": 20, "Service": "next"}]}
-    for plan in (listener_plan(entries), flat_plan(listener_plan(entries))):
-        table = routing(plan)
-        shares = Counter(take(table, "/").service for _ in range(10_000))
-        assert {name: round(count / 500) for name, count in shares.items()} == {"web": 12, "next": 3, "api": 5}
+    table = routing(listener_plan(entries))
+    shares = Counter(take(table, "/").service for _ in range(10_000))
+    assert {name: round(count / 500) for name, count in shares.items()} == {"web": 12, "next": 3, "api": 5}
 
 
 def test_a_listeners_jwt_requirement_applies_to_rules_without_their_own() -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 from msgspec.structs import replace
 
 from node.agent.proxy_config.builder import ConfigBuilder, KindPart
+from node.agent.proxy_config.envoy_limits import on_demand_for_envoy
 from node.agent.proxy_config.external_authz import local_upstreams, mesh_upstreams
 from node.agent.proxy_config.intended_upstreams import IntendedUpstreamsFeed
 from node.agent.proxy_config.leaf import LeafEntry
@@ -47,7 +47,7 @@ class SidecarBuilder(ConfigBuilder):
         arguments = self._options, self._view_set, self._new_feed, self._on_change, self.proxy.authorizer
         if self.proxy.capabilities.is_envoy:
             return IntendedUpstreamsFeed(*arguments)
-        return PreloadingFeed(*arguments) if self.proxy.capabilities.preloading else TransparentFeed(*arguments)
+        return PreloadingFeed(*arguments)
 
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
@@ -61,19 +61,16 @@ class SidecarBuilder(ConfigBuilder):
         settings = self.proxy.settings
         upstreams = self._fixed_upstreams(partial)
         entries = self._defaults.row, self._proxy_defaults.row
-        sections: dict[str, Any] = {}
-        if proxy.capabilities.transparent:
-            effective = replace(settings, mode=TRANSPARENT) if proxy.namespaced else settings
-            sections["transparent"] = (
-                self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
-            )
+        effective = replace(settings, mode=TRANSPARENT) if proxy.namespaced else settings
+        transparent = self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
         self.transparent.routes.is_outdated = self._is_outdated
         inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial, self._is_outdated
         on_demand = self.transparent.upstreams(settings, lambda item: self._upstream(item, partial), inputs)
-        on_demand = self.adapter.on_demand(on_demand)
+        if proxy.capabilities.is_envoy:
+            on_demand = [item and on_demand_for_envoy(item) for item in on_demand]
         if self.transparent.wanted and not self._entries_loaded:  # the mode is not known yet
             on_demand = [None]
-        return KindPart([*upstreams, *on_demand], sections)
+        return KindPart([*upstreams, *on_demand], {"transparent": transparent})
 
     def _app_address(self, settings: ProxySettings) -> str:
         """A pod registers its own address, so that it is called as without a sidecar. That is the source too."""
@@ -89,7 +86,6 @@ class SidecarBuilder(ConfigBuilder):
         if not (port or self._further_ports(partial)):  # it accepts no calls
             servers = ()
         self._external_authz = servers
-        servers = self.adapter.authz_servers(servers)
         feeds = self._declared_upstreams() + self._authz_servers.update(mesh_upstreams(servers), port)
         return [*map(self._without_loops, self._configure(feeds, partial)), *local_upstreams(servers)]
 

@@ -50,7 +50,7 @@ class TerminatingGatewayBuilder(ConfigBuilder):
         served = filter(external.includes, self._rules.services_with_tests())
         upstreams = self._configure(self._declared_upstreams(served), partial)
         rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
-        external.watch_peers(self.proxy.capabilities.clusters and self._has_peers)
+        external.watch_peers(self._has_peers)
         external.use_failing(self._is_outdated)
         services = external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
         return KindPart(upstreams, {"hosts": external.hosts(), "external": services}, external.jwt_requirements())

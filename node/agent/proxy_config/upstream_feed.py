@@ -22,7 +22,6 @@ from node.config.agent_options import AgentOptions
 from proxy.authz import compile_policy
 from proxy.clusters.settings import panic_threshold
 from raftstate.entries.compiler import plain_plan
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.model.proxy.plan import ROW_PREFIXES, TABLES, Plan
 from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.proxy.sidecar import Endpoint, GatewayListener, SidecarUpstream
@@ -90,13 +89,13 @@ class UpstreamFeed:
     @property
     def mirror_targets(self) -> tuple[str, ...]:
         """The services to which a listener's routes mirror requests."""
-        plan = self._chain.plan(flat=False) if self._chain is not None else None
+        plan = self._chain.plan() if self._chain is not None else None
         return plan.mirror_targets if plan is not None else ()
 
     @property
     def route_hosts(self) -> set[str]:
         """The hosts that a listener's routes match."""
-        plan = self._chain.plan(flat=False) if self._chain is not None else None
+        plan = self._chain.plan() if self._chain is not None else None
         return {host for route in plan.http_routes.values() for host in route.hosts} if plan is not None else set()
 
     def watch_ports(self) -> None:
@@ -146,13 +145,13 @@ class UpstreamFeed:
         return True
 
     def configuration(
-        self, defaults: dict[str, Any] | None, *, flat: bool = False, partial: bool = False, is_outdated: bool = False
+        self, defaults: dict[str, Any] | None, *, partial: bool = False, is_outdated: bool = False
     ) -> SidecarUpstream | None:
         """Return the configuration; None while the plan or the instances are not known.
 
-        ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar runs release 0.3.0
-        or older, and does not support ``Plan.http_routes``. ``partial``: fail closed instead of returning None. A
-        service with unknown instances then has no endpoints, and an upstream with an unknown plan has an error.
+        ``defaults``: the ``service-defaults`` of the sidecar's own service. ``partial``: fail closed instead of
+        returning None. A service with unknown instances then has no endpoints, and an upstream with an unknown plan
+        has an error.
         ``is_outdated``: the agent has lost its leader, so an instance that has failed a check may have recovered.
         """
         upstream = self._upstream
@@ -175,7 +174,7 @@ class UpstreamFeed:
             return unavailable
         if self._chain is None:
             return result
-        plan = self._chain.plan(flat=flat)
+        plan = self._chain.plan()
         plan = plan and self._peer_plan.complete(plan, allow_unknown=partial)
         if plan is not None and self.bypasses_chain:
             plan = self._plain_plan(plan)
@@ -333,12 +332,11 @@ class PlanView:
         self._tables: dict[str, dict[str, Any]] = {table: {} for table in TABLES}
         self._plan: Plan | None = None
 
-    def plan(self, *, flat: bool) -> Plan | None:
-        """Return the plan; None while it is not known. ``flat`` selects the form for 0.3.0 gateways."""
+    def plan(self) -> Plan | None:
+        """Return the plan; None while it is not known."""
         if (rows := self.view.mapped("plan", _decode_row)) is not self._rows:
             self._assemble(rows)
-        plan = self._plan
-        return self.view.memo("flat", lambda: flat_plan(plan)) if flat and plan is not None else plan
+        return self._plan
 
     def _assemble(self, rows: dict[str, Any]) -> None:
         changes: dict[str, dict[str, Any]] = {table: {} for table in TABLES}

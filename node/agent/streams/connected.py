@@ -70,7 +70,7 @@ class ConnectedSidecar(msgspec.Struct):
     app_error: str = ""
     """Why the sidecar has no access to its app's network namespace."""
     mode: str = ENFORCE
-    """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
+    """The intention mode that the sidecar reports."""
     applied: int = 0
     """Version of the last configuration update that the sidecar has applied; 0 if not reported."""
     followed_at: float = 0.0
@@ -84,7 +84,7 @@ class ConnectedSidecar(msgspec.Struct):
     mirrored: tuple[MirrorCounts, ...] = ()
     """Outcomes of its mirrored requests."""
     observations: ProxyObservations | None = None
-    """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
+    """None until its first report, and for Envoy."""
     plaintext: PlaintextReport | None = None
     """Its plaintext callers; None unless it has reported that it is permissive."""
     redirection: str = ""

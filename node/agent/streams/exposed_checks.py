@@ -115,4 +115,4 @@ class ExposedChecks:
         for result in request.result():
             if result.cause in (PASSING, WARNING, CRITICAL):
                 return CheckResult(result.cause, result.text, is_refused=bool(result.address))
-        return CheckResult(CRITICAL, "the sidecar runs an older release without Expose.Checks: restart it")
+        return CheckResult(CRITICAL, "the sidecar has sent no result for this check")

@@ -83,6 +83,17 @@ class StreamHealth:
         self._set_check(stream_check_id(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
 
+    def report_unconnected(self, sidecar_id: str, output: str) -> None:
+        """Make a sidecar critical with this output, unless some process holds its stream."""
+        check_id = stream_check_id(sidecar_id)
+        check = self._local.checks.get(check_id)
+        if sidecar_id in self._connected or check is None or check.row.output == output:
+            return
+        self.end_grace(check_id)
+        self._local.drop_check(token_check_id(sidecar_id))
+        self._set(sidecar_id, CRITICAL, output)
+        self._publish(sidecar_id)
+
     def lacks_reason(self, sidecar_id: str) -> bool:
         """Return whether a sidecar's stream check is critical, and no check names its ACL token."""
         check = self._local.checks.get(stream_check_id(sidecar_id))
@@ -117,8 +128,6 @@ class StreamHealth:
             self.report_unapplied(sidecar.id, sidecar.config_error)
             self._publish(sidecar.id)
         problem = ack.error or self._local.claims.conflict(sidecar.id)
-        if text := sidecar.feed.unsupported:
-            problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:
             sidecar.config_error = problem
             self.report_unapplied(sidecar.id, problem)

@@ -31,7 +31,7 @@ class ProxyPartition:
 
     def apply_to(self, feed: SidecarFeed) -> None:
         """Send the partition on a stream."""
-        if self._peers is not None and feed.proxy.capabilities.host_partitions:
+        if self._peers is not None and not feed.proxy.capabilities.is_envoy:
             feed.cut_off = self._peers
             feed.refresh()
 
@@ -61,4 +61,4 @@ def _problem(sidecar: ConnectedSidecar) -> str:
         return "its proxy is Envoy"
     if proxy.gateway == KIND_MESH_GATEWAY:
         return "it is a mesh gateway"
-    return "" if proxy.capabilities.host_partitions else "its proxy runs an older release"
+    return ""

@@ -23,6 +23,7 @@ from node.agent.streams.open_calls import CallCounter
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
+from node.agent.streams.rejected import RejectedProxies
 from node.agent.streams.traffic import TrafficListener, TrafficReports
 from node.config.agent_options import AgentOptions
 from node.config.definitions.services_and_checks import ServiceDefinition
@@ -81,6 +82,7 @@ class SidecarStreams:
         self._tasks = Tasks("sidecar streams")
         self.definitions = SidecarDefinitions(local, self._connected)
         self.health = StreamHealth(options, local, self._connected)
+        self.rejected = RejectedProxies(options, local, self.health)
         self.traffic = TrafficReports(self._connected, traffic_listener)
         self.probes = SidecarProbes(self._connected)
         self._app_start = new_app_start(self.probes)
@@ -125,7 +127,7 @@ class SidecarStreams:
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
-        can_probe_app = capabilities.app_probes or is_local_envoy
+        can_probe_app = capabilities.acks or is_local_envoy
         if can_probe_app and is_starting and not replaces:
             shares_network = is_local_envoy or (is_local and not namespace)
             latest, _ = self.definitions.latest(definition)
@@ -382,12 +384,13 @@ class SidecarStreams:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
         self._shutting_down = True
         self.health.close()
+        self.rejected.close()
         for feed in self._all_feeds():
             feed.close()
 
 
 def _note(facts: SidecarFacts, namespace_flags: str) -> str:
-    """Describe how a sidecar runs, for its check's notes. Releases up to 0.5.0 read this wording."""
+    """Describe how a sidecar runs, for its check's notes."""
     if facts.is_envoy:
         return ENVOY_NOTE
     if facts.is_shared:

@@ -20,7 +20,7 @@ class CallCounter:
 
     async def count(self, sidecar_id: str, feeds: Sequence[SidecarFeed]) -> OpenCalls | None:
         """Return the sum for a sidecar's processes, which are several after a reload; None unless all respond."""
-        if not feeds or not all(feed.proxy.capabilities.draining for feed in feeds):
+        if not feeds:
             return None
         responses = asyncio.Queue[tuple[str, OpenCalls]]()
         self._waiting[responses] = sidecar_id

@@ -20,8 +20,6 @@ from raftstate.model.rows.catalog import (
     PASSING,
     SIDECAR_SUFFIX,
     STREAM_CHECK,
-    ServiceProxy,
-    Upstream,
 )
 from raftstate.model.rows.ports import default_port
 
@@ -162,28 +160,3 @@ def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition
             alias_service=instance,
         ),
     )
-
-
-def with_registered_clusters(definition: ServiceDefinition, registered: ServiceProxy | None) -> ServiceDefinition:
-    """Restore the clusters of the upstreams that a sidecar of release 0.3.0 or older has read from its registration.
-
-    It registers them again without the fields that it does not know, and would then call the local services.
-    """
-    if definition.proxy is None or registered is None:
-        return definition
-
-    def original(upstream: Upstream) -> Upstream:
-        matches = (
-            item
-            for item in registered.upstreams
-            if (item.label, item.destination_name) == (upstream.label, upstream.destination_name)
-            and item.local_bind_port in (0, upstream.local_bind_port)
-        )
-        return upstream if upstream.datacenter or upstream.destination_peer else next(matches, upstream)
-
-    upstreams = tuple(
-        replace(item, datacenter=before.datacenter, destination_peer=before.destination_peer)
-        for item in definition.proxy.upstreams
-        for before in [original(item)]
-    )
-    return replace(definition, proxy=replace(definition.proxy, upstreams=upstreams))

@@ -16,7 +16,7 @@ from node.host.process_state.status import PROXY_STUCK, SIDECAR, Condition, Proc
 from node.observability.traffic.breakdown_ledger import SubsetTotals
 from node.observability.traffic.egress_ledger import EgressLedger
 from node.observability.traffic.ledger import Ledger
-from node.observability.traffic.uncounted import ENVOY, NOT_REPORTING, OLDER
+from node.observability.traffic.uncounted import ENVOY, NOT_REPORTING
 from raftstate.acl import READ
 from raftstate.model.proxy.external import STATES_MAX
 from raftstate.model.proxy.observations import ProxyObservations, merged_observations
@@ -190,7 +190,7 @@ class TrafficReports:
             mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations and self._with_pod_names(sidecar.observations),
-            report_pending=sidecar.feed.proxy.capabilities.reports_observations and sidecar.observations is None,
+            report_pending=sidecar.feed.proxy.capabilities.acks and sidecar.observations is None,
             transparent=sidecar.feed.is_transparent,
             plaintext=_plaintext(sidecar),
             redirection=_redirection(sidecar),
@@ -211,8 +211,6 @@ class TrafficReports:
 def _why_uncounted(sidecar: ConnectedSidecar) -> str:
     if sidecar.owner.is_envoy:
         return ENVOY
-    if not sidecar.feed.proxy.capabilities.canaries:
-        return OLDER
     return NOT_REPORTING if sidecar.unresponsive else ""
 
 
@@ -230,5 +228,5 @@ def _redirection(sidecar: ConnectedSidecar) -> str:
 def _plaintext(sidecar: ConnectedSidecar) -> PlaintextReport | None:
     if not (port := sidecar.feed.sent.plaintext_port):
         return None
-    note = "the sidecar has not confirmed permissive mode yet; one of an older release never does, and stays strict"
+    note = "the sidecar has not confirmed permissive mode yet"
     return sidecar.plaintext or PlaintextReport(port, note=note)

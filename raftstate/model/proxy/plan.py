@@ -341,8 +341,6 @@ class Plan(Wire, frozen=True):
     """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
     client_addresses: ClientAddresses | None = None
     """The listener's own address lists, which apply in addition to those of a rule."""
-    port_feature: str = ""
-    """A feature of the listener's port that gateways of release 0.3.0 would ignore; empty if it uses none."""
     mirror_targets: tuple[str, ...] = ()
     """The services to which ``http_routes`` mirror requests."""
     service_limits: dict[str, dict[str, Any]] = {}

@@ -7,7 +7,6 @@ thousands, the cost of an update is then roughly proportional to what changed.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from enum import IntEnum
 from itertools import compress, count
 from operator import is_not
 from typing import Any, TypeVar
@@ -88,16 +87,6 @@ def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
     return tuple(items)
 
 
-class Accepts(IntEnum):
-    """Which incremental updates the receiving sidecar supports in place of whole sections."""
-
-    NONE = 0
-    INSTANCES = 1
-    """Changes to instances only, as in release 0.3.0."""
-    ALL = 2
-    """Also changes to plans, certificates and external services."""
-
-
 class DeltaEncoder:
     """The sending end of a stream: replaces sections by what changed since it last sent them."""
 
@@ -106,13 +95,13 @@ class DeltaEncoder:
         self._external: dict[str, ExternalService] | None = None
         self._routes: dict[str, Route] | None = None
 
-    def encode_delta(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
+    def encode_delta(self, update: SidecarUpdate) -> SidecarUpdate:
         """Return the line to send for an update."""
-        if update.upstreams is not None and accepts >= Accepts.INSTANCES:
+        if update.upstreams is not None:
             before, self._upstreams = self._upstreams, update.upstreams
-            if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
+            if before is not None and (changes := changes_of(before, update.upstreams)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
-        if update.external is not None and accepts >= Accepts.ALL:
+        if update.external is not None:
             previous, self._external = self._external, by_name(update.external)
             if previous is not None:
                 update = replace(update, external=None, external_changes=changed_items(previous, self._external))
@@ -152,9 +141,7 @@ class DeltaDecoder:
         return line
 
 
-def changes_of(
-    before: Upstreams, after: Upstreams, accepts: Accepts = Accepts.INSTANCES
-) -> tuple[UpstreamChange, ...] | None:
+def changes_of(before: Upstreams, after: Upstreams) -> tuple[UpstreamChange, ...] | None:
     """Return the changes, or None if the reader needs the whole section."""
     old_declared, new_declared = ([item for item in items if not item.on_demand] for items in (before, after))
     if [item.name for item in old_declared] != [item.name for item in new_declared]:
@@ -166,10 +153,6 @@ def changes_of(
     for old, new in (*zip(old_declared, new_declared, strict=True), *kept):
         if old is new:
             continue
-        if accepts < Accepts.ALL and (
-            _without_instances(old) != _without_instances(new) or old.targets.keys() != new.targets.keys()
-        ):
-            return None
         if (change := _change_of(old, new)) != UpstreamChange(new.name):
             changes.append(change)
     return tuple(changes)
@@ -257,10 +240,7 @@ def _table(upstream: SidecarUpstream, name: str) -> dict[str, Any]:
     return getattr(upstream.plan, name) if upstream.plan is not None else {}
 
 
-def _without_instances(upstream: SidecarUpstream) -> SidecarUpstream:
-    return replace(upstream, endpoints=(), targets={}, deregistered=())
-
-
 def _settings_only(upstream: SidecarUpstream) -> SidecarUpstream:
     plan = without_tables(upstream.plan) if upstream.plan is not None else None
-    return replace(_without_instances(upstream), plan=plan, listener=_with_certificates(upstream.listener, ()))
+    listener = _with_certificates(upstream.listener, ())
+    return replace(upstream, endpoints=(), targets={}, deregistered=(), plan=plan, listener=listener)

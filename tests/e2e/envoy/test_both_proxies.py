@@ -519,7 +519,7 @@ SCENARIOS: dict[str, tuple[str, list[Step]]] = {
         "external",
         [
             differs(lictor=expect("GET /", "external /"), envoy=expect("GET /", 503, calls=3)),
-            status_names("external is an external service, and only a current Lictor sidecar can reach it"),
+            status_names("external is an external service, and only a Lictor sidecar can reach it"),
         ],
     ),
 }

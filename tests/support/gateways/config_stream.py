@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
@@ -13,15 +13,13 @@ from node.api.http.writes.certificate_keys import with_sealed_keys
 from raftstate.model.proxy.plan import Plan
 from raftstate.model.proxy.sidecar import SidecarUpdate, SidecarUpstream
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder
+from raftstate.model.proxy.sidecar_headers import CHANGES_HEADER
 from raftstate.model.rows.catalog import Node as Host
 from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.state import commands as c
 from tests.support.api.http_api import Node
 from tests.support.promises import PATIENCE_S
 from tests.support.state.large_entries import Body, batch_of
-
-RELEASE_0_3 = {"X-Lictor-Changes": "1", "X-Lictor-Gateways": "1"}
-CURRENT = {**RELEASE_0_3, "X-Lictor-Routes": "1"}
 
 
 class Stream:
@@ -58,11 +56,11 @@ class Stream:
 
 
 @asynccontextmanager
-async def streaming(node: Node, kind: str, headers: Mapping[str, str] = CURRENT) -> AsyncIterator[Stream]:
+async def streaming(node: Node, kind: str) -> AsyncIterator[Stream]:
     await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": kind, "Port": 8443})
     proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge"}
     body = {"Name": "edge-sidecar-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
-    response = await node.stream("/v1/agent/connect/proxy/edge-sidecar-proxy/stream", body, **headers)
+    response = await node.stream("/v1/agent/connect/proxy/edge-sidecar-proxy/stream", body, **{CHANGES_HEADER: "1"})
 
     async def lines() -> Any:
         rest = b""

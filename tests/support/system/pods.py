@@ -15,7 +15,7 @@ from node.processes.kubernetes.objects import EndpointSlice, Pod, Service
 from node.processes.kubernetes.pod_settings import PodSettings, instance_id_of
 from node.processes.kubernetes.sync import service_rows
 from raftstate.model.proxy.sidecar import SidecarUpdate
-from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS, PID_HEADER
+from raftstate.model.proxy.sidecar_headers import PID_HEADER
 from raftstate.model.rows import catalog
 from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
 from raftstate.model.values.pod_identity import Account
@@ -98,11 +98,8 @@ class PodCluster:
 
     async def sidecar(self, id: str) -> PodSidecar:
         """Open the configuration stream of a pod's sidecar."""
-        headers = {header: "1" for name, header in CAPABILITY_HEADERS.items() if name not in ("acks", "changes")}
         path = f"/v1/agent/connect/proxy/{id}-sidecar-proxy/stream"
-        return PodSidecar(
-            self.node, id, await self.node.stream(path, self._sidecars[id], **headers, **{PID_HEADER: "1"})
-        )
+        return PodSidecar(self.node, id, await self.node.stream(path, self._sidecars[id], **{PID_HEADER: "1"}))
 
 
 class PodSidecar:

@@ -21,7 +21,7 @@ from raftstate.model.proxy.sidecar import (
     Splice,
     UpstreamChange,
 )
-from raftstate.model.proxy.sidecar_changes import Accepts, DeltaDecoder, DeltaEncoder, changes_of, with_changes
+from raftstate.model.proxy.sidecar_changes import DeltaDecoder, DeltaEncoder, changes_of, with_changes
 from raftstate.model.wire import to_json
 
 EVERYONE = tuple(Endpoint(f"n{n}", "10.0.0.1", n, "web", f"web-{n}") for n in range(30))
@@ -51,8 +51,6 @@ def test_a_delta_transforms_one_list_into_the_other(
 def test_other_changes_are_sent_in_full() -> None:
     before = (upstream(EVERYONE, targets={"a": ()}),)
     for after in (
-        (upstream(EVERYONE, targets={"a": ()}, protocol="http"),),
-        (upstream(EVERYONE, targets={"b": ()}),),
         (*before, upstream(name="other")),
         (),
     ):
@@ -109,13 +107,9 @@ updates = st.builds(
 )
 
 
-@given(st.lists(updates, max_size=5), st.sampled_from(Accepts))
-def test_a_stream_of_changes_gives_the_same_updates(sent: list[SidecarUpdate], accepts: Accepts) -> None:
+@given(st.lists(updates, max_size=5))
+def test_a_stream_of_changes_gives_the_same_updates(sent: list[SidecarUpdate]) -> None:
     shortener, expander = DeltaEncoder(), DeltaDecoder()
     for update in sent:
-        line = msgspec.json.decode(to_json(shortener.encode_delta(update, accepts)), type=SidecarUpdate)
+        line = msgspec.json.decode(to_json(shortener.encode_delta(update)), type=SidecarUpdate)
         assert expander.apply_delta(line) == update
-        if accepts < Accepts.ALL:
-            assert line.external_changes is None
-            for one in line.changes or ():
-                assert one == UpstreamChange(one.name, one.endpoints, one.targets, one.deregistered)

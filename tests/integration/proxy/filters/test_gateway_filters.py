@@ -21,7 +21,6 @@ from proxy.filters.grpc_web import TextResponse
 from proxy.message.headers import headers_of
 from proxy.net.address_lists import AddressLists
 from proxy.telemetry.failures import FailureLog
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.model.proxy.gateway_filters import ClientAddresses
 from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.gateways.ingress import PARENTS, Gateway, gateway, listener_plan, listener_upstream
@@ -146,7 +145,6 @@ async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) 
             spec = msgspec.structs.replace(edge.spec, protocol=protocol, plan=plan, targets=targets)
             await edge.member.push(upstreams=(spec,))
             assert (await edge.curl("/"))[0] == status
-            assert "cannot enforce" in flat_plan(plan).error
         telemetry = edge.member.sidecar.upstreams.by_name["web"].router.telemetry
         assert not telemetry.refusals.report(), "a rejected client is not a failure of the service"
         reasons = [streak.reason for streak in telemetry.failures(FailureLog(), 0)]

@@ -41,13 +41,6 @@ async def test_nothing_stands_in_for_a_silent_process(other: tuple[str, str, Ope
     assert await count(CallCounter(), 2, ("api", "1", IDLE), other) is None
 
 
-@in_virtual_time
-async def test_a_process_of_an_older_release_has_no_count() -> None:
-    current = Mock()
-    assert await CallCounter().count("api", [current, Mock(**{"proxy.capabilities.draining": False})]) is None
-    assert not current.request_count.called
-
-
 def test_the_drain_time_can_be_set_turned_off_and_removed() -> None:
     entries = ({"DrainTimeout": "1m"}, {"DrainTimeout": "0s"}, {"DrainTimeout": ""}, {}, None)
     assert [drain_time_s(entry) for entry in entries] == [60, 0, *[DEFAULT_DRAIN_S] * 3]

@@ -12,7 +12,7 @@ from raftstate.model.proxy.sidecar import CALLER_HUNG
 @pytest.mark.parametrize("acknowledges", [True, False])
 async def test_a_sidecar_that_sends_no_results(acknowledges: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     def request_probes(request) -> None:
-        if acknowledges:  # an older release, which ignores the request
+        if acknowledges:  # it runs, but has lost the request
             sidecar.acked_at = asyncio.get_running_loop().time()
 
     sidecar = SimpleNamespace(acked_at=0.0, feed=SimpleNamespace(watch=object(), request_probes=request_probes))

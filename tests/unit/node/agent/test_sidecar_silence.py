@@ -193,23 +193,6 @@ async def test_a_check_is_deregistered_in_order_with_changes_of_its_service(
         assert set(node.agent.local.services) == set()
 
 
-async def test_an_older_sidecar_is_reported_as_not_enforcing_limits(tmp_path: Path) -> None:
-    async with serving(tmp_path, heartbeat_s=0.05) as node:
-        await register(node)
-        service = SERVER_SIDECAR["Proxy"]["DestinationServiceName"]
-        await node.put("/v1/config", {"Kind": "service-defaults", "Name": service, "Protocol": "http"})
-        limits = [{"RequestsPerSecond": 5}]
-        await node.put("/v1/config", {"Kind": "request-limits", "Name": service, "Limits": limits})
-        stream = await opened(node)
-        while "Limits" not in json.loads(await stream.content.readline()):
-            pass
-        await node.put(f"/v1/agent/connect/answer/{SIDECAR}", headers={"X-Lictor-Pid": "7"})
-        assert status(node)[0] == "warning"
-        assert (
-            f"request-limits '{service}': not applied, because this sidecar runs an older release" in status(node)[1]
-        )
-
-
 def test_the_last_rates_of_an_unresponsive_proxy_are_not_reported() -> None:
     feed = Mock(used_upstreams=tuple, sent=Mock(tests=(), describe_tests=lambda at: ""))
     proxy = ConnectedSidecar("edge", feed, Mock(), "edge", "edge", Mock(), acked_at=1.0)

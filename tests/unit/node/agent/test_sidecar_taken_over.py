@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.api.http_api import Node, serving
-from tests.support.api.sidecar_check import SIDECAR, status
+from tests.support.api.sidecar_check import ACKNOWLEDGES, SIDECAR, status
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
 from tests.support.promises import eventually
 
@@ -16,7 +16,7 @@ ANSWER = f"/v1/agent/connect/answer/{SIDECAR}"
 
 async def opened(node: Node, pid: str, http_status: int = 200, **headers: str) -> Any:
     said = {f"X-Lictor-{name}": value for name, value in headers.items()}
-    said |= {"X-Lictor-Pid": pid, "X-Lictor-Answers": "1"}
+    said |= {"X-Lictor-Pid": pid, **ACKNOWLEDGES}
     return await node.stream(f"/v1/agent/connect/proxy/{SIDECAR}/stream", SERVER_SIDECAR, http_status, **said)
 
 
@@ -66,14 +66,5 @@ async def test_unapplied_settings_appear_in_the_check(tmp_path: Path) -> None:
         assert "port 7001 is taken" in status(node)[1]
         await node.put(ANSWER, headers={"X-Lictor-Pid": "1"})
         assert status(node)[0] == "passing"
-        keys = {"Remote": {"URI": "http://127.0.0.1:1/keys"}}
-        await node.put("/v1/config", {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys})
-        asked = {"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": {"Providers": [{"Name": "login"}]}}
-        pair = "/v1/connect/intentions/exact?source=web&destination=echo-server"
-        await node.put(pair, {"Permissions": [asked]})
-        while b"allow-jwt" not in await stream.content.readline():
-            pass
-        await node.put(ANSWER, headers={"X-Lictor-Pid": "1"})
-        assert "require a JWT are rejected, because this sidecar runs an older release" in status(node)[1]
         stream.close()
         await eventually(lambda: status(node)[0] == "critical")

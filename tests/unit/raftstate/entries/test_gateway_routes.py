@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from raftstate.entries import BadEntry, check_entry, check_new_entry
-from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.gateway_routes import common_hosts, covers
-from raftstate.model.proxy.plan import Plan, RouterNode
+from raftstate.model.proxy.plan import GatewayRule, Plan
 from tests.support.gateways.ingress import listener_plan
 from tests.support.gateways.route_entries import services
+from tests.support.gateways.routing import routing, take
 
 GATEWAY = {
     "Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}, {"Name": "db", "Port": 5432, "Protocol": "tcp"}]
@@ -20,7 +20,16 @@ PARENTS = [{"Kind": "api-gateway", "Name": "edge", "SectionName": "web"}]
 
 
 def plan_of(listener: str, entries: dict[tuple[str, str], dict[str, Any]]) -> Plan:
-    return flat_plan(listener_plan({("api-gateway", "edge"): GATEWAY, **entries}, listener))
+    return listener_plan({("api-gateway", "edge"): GATEWAY, **entries}, listener)
+
+
+def rules_of(plan: Plan) -> tuple[GatewayRule, ...]:
+    (route,) = plan.http_routes.values()
+    return route.rules
+
+
+def shares_of(rule: GatewayRule) -> dict[str, float]:
+    return {backend.service: backend.weight for backend in rule.backends}
 
 
 def rule(path: str, *names: str, match: str = "prefix", **more: Any) -> dict[str, Any]:
@@ -36,11 +45,9 @@ def test_the_most_specific_match_comes_first_whatever_the_order_of_the_entries()
         "Rules": [rule("/", "shop"), rule("/x", "x", match="exact")],
     }
     plan = plan_of("web", {("http-route", "a"): a, ("http-route", "b"): b})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    led = [",".join(services(plan, route.next_node)) for route in router.routes]
-    assert led == ["x", "shop", "new", "old", "site", "/edge/web"]
-    assert router.routes[0].match.header[0].regex == r"(?i)(?:shop\.example)\.*(?::.*)?"
+    table = routing(plan)
+    assert [take(table, path, "shop.example").service for path in ("/x", "/api/v2")] == ["x", "shop"]
+    assert [take(table, path).service for path in ("/api/v2", "/api", "/x")] == ["new", "old", "site"]
 
 
 def test_weights_become_shares_and_keep_their_filters() -> None:
@@ -59,10 +66,9 @@ def test_weights_become_shares_and_keep_their_filters() -> None:
         ],
     }
     plan = plan_of("web", {("http-route", "a"): route})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    first = router.routes[0]
-    assert services(plan, first.next_node) == {"one": 75.0, "two": 25.0}
+    (only,) = rules_of(plan)
+    first = only.action
+    assert shares_of(only) == {"one": 75.0, "two": 25.0}
     assert (first.prefix_rewrite, first.request_timeout_s, first.num_retries) == ("/v2", 3.0, 2)
     assert (first.request_headers.set, first.request_headers.remove) == ({"x-a": "1"}, ("x-b",))
 
@@ -77,13 +83,12 @@ def test_a_jwt_is_required_by_the_listener_or_the_route() -> None:
         route = {"Parents": PARENTS, "Rules": [own, away, rule("/", "site")]}
         gateway = check_new_entry("api-gateway", "edge", {"Listeners": [listener]})
         plan = plan_of("web", {("api-gateway", "edge"): gateway, ("http-route", "a"): route})
-        router = plan.nodes[plan.start]
-        assert isinstance(router, RouterNode)
-        return [one.jwt.providers[0].name if one.jwt is not None else "" for one in router.routes]
+        jwts = [plan.jwt if one.listener_jwt else one.action.jwt for one in rules_of(plan)]
+        return [jwt.providers[0].name if jwt is not None else "" for jwt in jwts]
 
-    assert asked() == ["", "of-route", "", ""]
-    assert asked(Default="all") == ["", "of-route", "all", ""]
-    assert asked(Default="all", Override="each") == ["", "each", "each", ""]
+    assert asked() == ["of-route", "", ""]
+    assert asked(Default="all") == ["of-route", "", "all"]
+    assert asked(Default="all", Override="each") == ["each", "", "each"]
     policy = {"JWT": {"Providers": [{"Name": "okta"}]}}
     listeners = [{"Name": "db", "Port": 5432, "Protocol": "tcp", "Default": policy}]
     with pytest.raises(BadEntry, match="connections carry no JWT"):
@@ -95,26 +100,21 @@ def test_empty_fields_from_go_clients_are_treated_as_unset() -> None:
     empty = {"Headers": None, "URLRewrite": None, "RetryFilter": None, "TimeoutFilter": None, "JWT": None}
     route = {"Parents": PARENTS, "Rules": [{"Matches": [match], "Filters": empty, "Services": [{"Name": "site"}]}]}
     plan = plan_of("web", {("http-route", "a"): check_new_entry("http-route", "a", {**route, "Hostnames": None})})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    assert (router.routes[0].match.path_prefix, services(plan, router.routes[0].next_node)) == ("/", {"site": 100.0})
+    (only,) = rules_of(plan)
+    assert (only.matches[0].path_prefix, shares_of(only)) == ("/", {"site": 100.0})
 
 
 def test_a_missing_weight_means_1_and_weight_0_means_no_traffic() -> None:
     shares = [{"Name": "one", "Weight": 3}, {"Name": "two"}, {"Name": "none", "Weight": 0}]
     plan = plan_of("web", {("http-route", "a"): {"Parents": PARENTS, "Rules": [{"Services": shares}]}})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    assert services(plan, router.routes[0].next_node) == {"one": 75.0, "two": 25.0}
+    assert shares_of(rules_of(plan)[0]) == {"one": 75.0, "two": 25.0}
 
 
 def test_a_rules_only_service_may_rewrite_the_path_itself() -> None:
     own = {"Name": "site", "Filters": {"URLRewrite": {"Path": "/own"}}}
     route = {"Parents": PARENTS, "Rules": [{"Services": [own], "Filters": {"URLRewrite": {"Path": "/all"}}}]}
     plan = plan_of("web", {("http-route", "a"): check_new_entry("http-route", "a", route)})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    assert router.routes[0].prefix_rewrite == "/own"
+    assert rules_of(plan)[0].action.prefix_rewrite == "/own"
 
 
 def test_a_route_without_a_destination_does_not_affect_others() -> None:
@@ -122,19 +122,15 @@ def test_a_route_without_a_destination_does_not_affect_others() -> None:
               ("service-resolver", "pool"): {"Redirect": {"Service": "loop"}}}  # fmt: skip
     route = {"Parents": PARENTS, "Rules": [rule("/loop", "loop"), rule("/", "site")]}
     plan = plan_of("web", {**circle, ("http-route", "a"): route})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    assert [list(services(plan, one.next_node)) for one in router.routes] == [["/edge/web"], ["site"], ["/edge/web"]]
+    assert [take(routing(plan), path).service for path in ("/loop", "/")] == ["", "site"]
 
 
 def test_a_rule_without_services_has_no_destination_unless_it_redirects() -> None:
     elsewhere = {"RequestRedirect": {"Scheme": "https"}}
     rules = [{"Filters": elsewhere}, {"Matches": [{"Path": {"Match": "exact", "Value": "/x"}}]}]
     plan = plan_of("web", {("http-route", "a"): {"Parents": PARENTS, "Rules": rules}})
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    assert [list(services(plan, one.next_node)) for one in router.routes] == [["/edge/web"]] * 3
-    assert [one.redirect and one.redirect.scheme for one in router.routes] == [None, "https", None]
+    assert [one.backends for one in rules_of(plan)] == [(), ()]
+    assert [one.action.redirect and one.action.redirect.scheme for one in rules_of(plan)] == ["https", None]
 
 
 @pytest.mark.parametrize(

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
 
 from proxy.net.proxy_protocol import BadProxyHeader, ProxyHeader, header_v1, header_v2, parse_header
-from raftstate.entries.flat_plan import flat_plan
 from tests.support.apps.threads import serving_http
-from tests.support.gateways.ingress import Mirror, certificate_for, gateway, listener_plan
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway
 from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.promises import eventually
 from tests.support.sidecars.agentless import Mesh
@@ -83,21 +81,3 @@ async def test_the_app_gets_the_clients_address_before_the_client_has_sent_anyth
             writer.write(b"hello\n")
             assert await reader.readline() == b"hello\n"
         await eventually(lambda: not edge.member.sidecar.upstreams.live_calls())
-
-
-@pytest.mark.parametrize(
-    "listeners",
-    [
-        [{"Protocol": "tcp", "ProxyProtocol": {"Send": "v1"}}],
-        [{"Protocol": "tcp", "TLS": {"Mode": "passthrough"}}],
-        [{}, {"Name": "other", "Hostname": "a.example"}],
-    ],
-)
-def test_an_older_gateway_does_not_serve_a_listener_whose_settings_it_would_ignore(
-    listeners: list[dict[str, Any]],
-) -> None:
-    plan = listener_plan(
-        {("api-gateway", "edge"): {"Listeners": [{"Name": "web", "Port": 80, **one} for one in listeners]}}
-    )
-    assert not plan.error
-    assert "upgrade the gateway" in flat_plan(plan).error

@@ -12,11 +12,11 @@ import pytest
 from node.agent.proxy_config.feed import SidecarFeed
 from node.backend.state_reads.live_views import View
 from node.config.agent_options import AgentOptions
-from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS, Capabilities
+from raftstate.model.proxy.sidecar_headers import PROXY_HEADERS, Capabilities
 from raftstate.model.rows.catalog import ALL_GATEWAYS, ServiceInstance, ServiceProxy
 from tests.support.nodes.bare_parts import proxy_state
 
-CURRENT = Capabilities.from_headers(dict.fromkeys(CAPABILITY_HEADERS.values(), "1"))
+CURRENT = Capabilities.from_headers(PROXY_HEADERS)
 KINDS = ("", *ALL_GATEWAYS)
 
 

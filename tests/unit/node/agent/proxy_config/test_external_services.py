@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.agent.proxy_config.older_proxies import without_gateways
+from node.agent.proxy_config.envoy_limits import without_gateways
 from node.agent.proxy_config.terminating_gateway import service_of
 from node.backend.selection.listed_instances import _instances
 from node.backend.selection.proxy_settings import endpoints_of
@@ -49,7 +49,7 @@ def test_a_sidecar_without_gateway_support_gets_an_error_instead_of_a_route() ->
         without_gateways(SidecarUpstream("db", "db", "127.0.0.1", 5432, targets={"db": (outside,)})),
     ):
         assert (found.endpoints, found.targets) == ((), {})
-        assert "terminating gateway egress; restart an older sidecar" in found.error
+        assert "terminating gateway egress; replace Envoy" in found.error
 
 
 def test_a_gateway_calls_another_spelling_only_if_the_linked_one_has_no_instance() -> None:

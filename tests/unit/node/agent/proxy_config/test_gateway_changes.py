@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from node.agent.proxy_config.cache.files import CacheFiles
-from node.backend.interface import ViewEvent
-from node.backend.state_reads import live_views
-from node.errors import Unsupported
-from raftstate.model.proxy.plan import Plan, RouterNode
 from raftstate.model.proxy.sidecar_changes import certificates_of
 from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
 from tests.support.api.http_api import serving
-from tests.support.gateways.config_stream import RELEASE_0_3, Stream, streaming
+from tests.support.gateways.config_stream import Stream, streaming
 from tests.support.gateways.ingress import certificate_for
 from tests.support.state.large_entries import HTTP, Body, entry, gateway, route
 from tests.support.timing.work import counted
@@ -126,42 +121,6 @@ async def test_one_change_costs_server_agent_and_stream_the_same(
             calls[count], sent[count] = map(min, zip(*costs, strict=True))
     assert calls[MANY] - calls[FEW] < MANY - FEW, "not even one call for each of the others"
     assert sent[MANY] - sent[FEW] < MANY - FEW
-
-
-def routed_hosts(plan: Plan) -> int:
-    router = plan.nodes.get(plan.start)
-    return len(router.routes) - 1 if isinstance(router, RouterNode) else 0
-
-
-async def test_a_gateway_of_the_last_release_gets_one_router_and_whole_sections(tmp_path: Path) -> None:
-    async with serving(tmp_path) as node, streaming(node, "api-gateway", RELEASE_0_3) as stream:
-        for count in (1, 2):
-            await stream.write(HTTP, gateway(), to_service(count))
-            await stream.until(lambda count=count: routed_hosts(stream.plan) == count)  # type: ignore[misc]
-        assert not stream.plan.http_routes
-        await stream.register(instance_of("s2"))
-        await stream.until(lambda: stream.listener.targets["s2.default.default.dc1"])
-
-
-async def test_an_agent_follows_servers_of_the_last_release_until_they_are_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(live_views, "UNSUPPORTED_RETRY_S", 0.05)
-    async with serving(tmp_path) as node:
-        subscribe = node.backend.subscribe
-
-        def older(name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
-            if name == "gateway.plan":
-                raise Unsupported(f"unknown query {name!r}")
-            return subscribe(name, params)
-
-        async with streaming(node, "api-gateway") as stream:
-            with monkeypatch.context() as patch:
-                patch.setattr(node.backend, "subscribe", older)
-                await stream.write(HTTP, gateway(), to_service(1))
-                await stream.until(lambda: routed_hosts(stream.plan) == 1)
-            await stream.until(lambda: stream.plan.http_routes)
-            assert routed_hosts(stream.plan) == 0
 
 
 async def test_changes_that_send_nothing_do_not_postpone_the_heartbeat(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from node.agent.proxy_config.cache.saved_view import ViewFile
 from node.agent.proxy_config.upstream_feed import NOT_CACHED
 from raftstate.model.proxy.sidecar import ListenerCertificate, SidecarUpdate, SidecarUpstream
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder
-from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS
+from raftstate.model.proxy.sidecar_headers import PROXY_HEADERS
 from raftstate.model.rows.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.values.listener_name import listener_service
 from raftstate.state import commands
@@ -301,7 +301,7 @@ async def test_the_first_upstreams_include_those_that_were_on_demand(
     tmp_path: Path, servers: Servers, monkeypatch: pytest.MonkeyPatch, name: str, wait_s: float
 ) -> None:
     """A sidecar adopts only those, and has the agent drop all others."""
-    headers = {**STARTING, **dict.fromkeys(CAPABILITY_HEADERS.values(), "1")}
+    headers = {**STARTING, **PROXY_HEADERS}
 
     async def until_configured(stream: aiohttp.ClientResponse) -> None:
         while not (known := await upstreams(stream)) or known[0].error:

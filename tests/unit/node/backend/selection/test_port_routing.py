@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.agent.proxy_config.older_proxies import without_named_ports
+from node.agent.proxy_config.envoy_limits import without_named_ports
 from node.backend.selection.port_routing import PortRouting, target_key
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
