@@ -25,7 +25,7 @@ from packaging.requirements import Requirement
 
 from cli.compiled import PACKAGES
 from proxy.redirect.nft import find
-from tests.support.nodes.released import V0_5, released, released_file
+from tests.support.nodes.released import PREVIOUS, released, released_file
 
 ROOT = Path(__file__).resolve().parents[2]
 LICTOR, PYTHON, PAUSE = "local.test/lictor:test", "docker.io/library/python:3-slim", "local.test/pause:test"
@@ -41,7 +41,7 @@ _ENTRY_POINT = b"#!/usr/bin/python3\nimport sys\nfrom cli.main import main\nsys.
 
 def _dependencies() -> Iterator[metadata.Distribution]:
     """Yield the packages that this checkout or the released image needs."""
-    projects = ((ROOT / "pyproject.toml").read_text(), released_file(V0_5, "pyproject.toml"))
+    projects = ((ROOT / "pyproject.toml").read_text(), released_file(PREVIOUS, "pyproject.toml"))
     pending = ["grpcio"]
     for project in projects:
         pending += tomllib.loads(project)["project"]["dependencies"]
@@ -146,7 +146,7 @@ def write_images(path: Path) -> None:
         PAUSE: (_SLEEP, [base]),
         PYTHON: (_SLEEP | {"User": "1000"}, [base]),
         LICTOR: (_LICTOR_CONFIG, [base, _lictor_layer(ROOT)]),
-        RELEASED_LICTOR: (_LICTOR_CONFIG, [base, _lictor_layer(released(V0_5))]),
+        RELEASED_LICTOR: (_LICTOR_CONFIG, [base, _lictor_layer(released(PREVIOUS))]),
     }
     search_path = "/usr/sbin:/usr/bin:/sbin:/bin"
     if postgres := postgres_directory():

@@ -1,4 +1,7 @@
-"""An installation of 0.5.0 is upgraded, and then migrated. Each test continues from the previous one."""
+"""An installation of the previous release is upgraded. Then its namespace, which 0.5.0 has set up, is migrated.
+
+Each test continues from the previous one.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ import pytest
 from tests.kubernetes.cluster import HOST_IP, Cluster, wait_for
 from tests.kubernetes.images import LICTOR, RELEASED_LICTOR, ROOT
 from tests.kubernetes.site import APP, PORTS, READY, SYNC_NODE, Site, pod, resource, service, template
-from tests.support.nodes.released import V0_5, command, released
+from tests.support.nodes.released import PREVIOUS, V0_5, command, released
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -22,14 +25,28 @@ ALLOWED = (("web", "client"), ("db.service.consul", "client"), ("127.0.0.1:21101
 DENIED = ("web", "intruder")
 
 
+def restart_server(program: str) -> str:
+    """Return the script that replaces the running server with another program."""
+    return f"""
+        pid=$(awk '{{ print $1; exit }}' lictor/run/lictor-agent.pid)
+        kill $pid; while test -e /proc/$pid/exe; do sleep 0.1; done
+        {program} agent -config lictor/cluster.toml -node host-1 >>upgraded.log 2>&1 &
+        echo $! >lictor/run/lictor-agent.pid
+    """
+
+
 @pytest.fixture(scope="module")
 def installed(kubernetes: Cluster) -> Site:
     site = Site(kubernetes)
-    lictor = shlex.join(command(released(V0_5), "-m", "cli"))
+    first, lictor = (shlex.join(command(released(release), "-m", "cli")) for release in (V0_5, PREVIOUS))
     site.sh(f"""
-        mkdir released; git -c safe.directory='*' -C {ROOT} archive {V0_5.commit} packaging/chart | tar -xC released
-        {lictor} setup server -bind {HOST_IP}
+        mkdir released
+        git -c safe.directory='*' -C {ROOT} archive {PREVIOUS.commit} packaging/chart | tar -xC released
+        {first} setup server -bind {HOST_IP}
         kubectl create namespace shop
+        {first} {SETUP} >/dev/null
+        {restart_server(lictor)}
+        until {lictor} operator autopilot health; do sleep 0.2; done
         {lictor} {SETUP} >values.yaml
         {HELM} released/packaging/chart --set image={RELEASED_LICTOR}
         PORT=9000 python3 examples/echo_server.py &
@@ -57,7 +74,7 @@ def responses(path: Path) -> list[str]:
 
 
 def resolved(site: Site, address: str) -> str:
-    """Resolve a name once. In a pod that 0.5.0 has injected, a few lookups in a hundred fail, upgrade or not."""
+    """Resolve a name, once it exists."""
     if ":" in address:
         return address
     script = f"import socket; print(socket.gethostbyname({address!r}))"
@@ -87,18 +104,14 @@ def versions(site: Site) -> set[str]:
 
 
 def test_a_helm_upgrade_fails_no_call_and_allows_none_that_was_denied(site: Site) -> None:
-    assert versions(site) == {V0_5.reported_version}
+    assert versions(site) == {PREVIOUS.version}
     with traffic(site) as more_calls:
-        site.sh("""
-            pid=$(awk '{ print $1; exit }' lictor/run/lictor-agent.pid)
-            kill $pid; while test -e /proc/$pid/exe; do sleep 0.1; done
-            lictor agent -config lictor/cluster.toml -node host-1 >upgraded.log 2>&1 &
-        """)
+        site.sh(restart_server("lictor"))
         wait_for(lambda: len(versions(site)) == 2, "the upgraded server")
         more_calls()
         site.sh(f"{HELM} packaging/chart --set image={LICTOR}")
         wait_for(lambda: RELEASED_LICTOR not in str(site.get("pods", namespace="lictor")), "the old pods to end")
-        wait_for(lambda: V0_5.reported_version not in versions(site), "the upgraded agents")
+        wait_for(lambda: PREVIOUS.version not in versions(site), "the upgraded agents")
         assert "-migrate shop" in site.sh(f"lictor {SETUP}")
     site.wait_for_injector()
 
@@ -134,7 +147,7 @@ def test_before_the_migration_status_warns_of_calls_to_a_pods_address(site: Site
     site.status_says(f"client connects to {address} without mTLS")
 
 
-def test_a_sidecar_of_0_5_0_does_not_admit_the_same_account_of_another_namespace(site: Site) -> None:
+def test_an_unmigrated_namespace_does_not_admit_the_same_account_of_another_namespace(site: Site) -> None:
     site.sh(f"""
         kubectl create namespace other
         lictor {SETUP},other

@@ -16,7 +16,7 @@ from cli.compiled import ROOT
 from tests.packages.guides import INSTALLATION, steps
 from tests.support.downloads import require_success
 from tests.support.nodes.processes import need
-from tests.support.nodes.released import RELEASES, V0_5, Release, released
+from tests.support.nodes.released import PREVIOUS, Release, released
 from tests.support.plugins.isolation import host_network
 
 PYTHON = "/usr/bin/python3"
@@ -55,14 +55,8 @@ def build_packages(directory: Path) -> None:
     run(ROOT / "packaging/build", directory, PYTHON=PYTHON, **variables)
 
 
-def build_0_5(directory: Path) -> None:
-    with source_of(V0_5) as source:
-        # Without PEP 517, Debian's pip cannot build pysyncobj for that script.
-        run(source / "packaging/build", directory, PYTHON=PYTHON, LICTOR_PURE="1", PIP_USE_PEP517="1")
-
-
 def build_last_release(directory: Path) -> None:
-    with source_of(RELEASES[-1]) as source:
+    with source_of(PREVIOUS) as source:
         if (ROOT / DOWNLOADS).exists():
             (source / DOWNLOADS).parent.mkdir(parents=True)
             run("cp", "-a", "--reflink=auto", ROOT / DOWNLOADS, source / DOWNLOADS)  # the build writes to its cache
@@ -101,7 +95,6 @@ BUILDS = {
     "packages": build_packages,
     "debian": build_debian,
     "installed": install_package,
-    "release-0-5": build_0_5,
     "last-release": build_last_release,
 }
 

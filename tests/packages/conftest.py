@@ -37,13 +37,6 @@ def packages(artifacts: Path) -> Path:
 
 
 @pytest.fixture(scope="session")
-def package_0_5(artifacts: Path) -> Path:
-    """The Debian package of 0.5.0, which uses the host's Python."""
-    (package,) = build_once(artifacts / "release-0-5").glob("*.deb")
-    return package
-
-
-@pytest.fixture(scope="session")
 def last_package(artifacts: Path) -> Path:
     """The Debian package of the last release."""
     (package,) = build_once(artifacts / "last-release").glob("*.deb")

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from node.version import LICTOR_VERSION
+from raftstate.model.levels import LEVEL
 from tests.packages.guides import steps
-from tests.support.nodes.released import LOWER_LEVEL_RELEASES, RELEASES
+from tests.support.nodes.released import PREVIOUS
 from tests.support.system.machines import Machine, Machines
 
 SERVERS = ("server-1", "server-2", "server-3")
@@ -98,7 +99,7 @@ def roll_back(machines: Machines, package: Path) -> None:
         if name in SERVERS:
             machine.shell(AWAIT_HEALTH, timeout=300)
         machines.by_name["web"].wait_for(CALL)
-        await_version(machines, name, RELEASES[-1].reported_version)
+        await_version(machines, name, PREVIOUS.version)
         failed = take_failed_calls(machines)
         # Each service has one instance, and calls wait only 5 s for a proxy that restarts.
         assert name in SIDECARS or not failed, f"in the rollback of {name}"
@@ -133,7 +134,7 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     upgrade(machines, package, "server-1")
     rotate_node_ca(server)
     upgrade(machines, package, "server-2", "server-3", "web")
-    if RELEASES[-1] in LOWER_LEVEL_RELEASES:
+    if PREVIOUS.level < LEVEL:
         server.wait_for("lictor status | grep 'rolled back'")
     token = server.shell("lictor acl token create -policy-name global-management -expires-ttl 2160h -json").stdout
     server.shell("lictor setup https")

@@ -1,4 +1,4 @@
-"""From 0.5.0's package to this one under traffic, followed by the loss of the server and a restore."""
+"""From the previous release's package to this one under traffic, followed by the loss of the server and a restore."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ WORKERS = "pgrep -u lictor -f proxy.workers.worker"
 
 
 @pytest.fixture(scope="module")
-def machines(debian: Path, package_0_5: Path) -> Iterator[Machines]:
+def machines(debian: Path, last_package: Path) -> Iterator[Machines]:
     """``web`` calls ``api``, which runs on the server. Both hosts have edited the package's configuration files."""
     with Machines(debian) as machines:
         for name in ("server-1", "web"):
-            install(machines.add(name), package_0_5)
+            install(machines.add(name), last_package)
         machines.type("every host", "echo '# mine' | tee -a /etc/default/lictor /etc/logrotate.d/lictor")
         server = """
             lictor setup server

@@ -22,27 +22,26 @@ from tests.previous_release.checkout import (
     require_current_program,
 )
 from tests.previous_release.exclusions import EXCLUSIONS
-from tests.support.nodes.released import RELEASES
+from tests.support.nodes.released import PREVIOUS
 
-RELEASE = RELEASES[-1]
-TREE = ROOT / "build" / "previous-release" / RELEASE.commit
+TREE = ROOT / "build" / "previous-release" / PREVIOUS.commit
 TESTS = "tests/e2e"
 
 
 def main(arguments: Sequence[str], tree: Path = TREE) -> int:
     """Return 0 if every selected file has passed."""
     options = _parse(arguments)
-    check_out(RELEASE.commit, tree)
+    check_out(PREVIOUS.commit, tree)
     require_current_program(tree)
     names = {name for pattern in options.files for name in _matching(tree, pattern)}
     if options.only:
-        changed = changed_files(RELEASE.commit, TESTS) | {
+        changed = changed_files(PREVIOUS.commit, TESTS) | {
             name for name in names if reads_the_manual(tree / TESTS / name)
         }
         names = names & changed if options.only == "changed" else names - changed
     if options.passed_files and options.passed_files.exists():
         names -= set(options.passed_files.read_text().splitlines())
-    print(f"Running {len(names)} test files of {RELEASE.reported_version} against {LICTOR_VERSION}", flush=True)
+    print(f"Running {len(names)} test files of {PREVIOUS.version} against {LICTOR_VERSION}", flush=True)
     with ThreadPoolExecutor(options.workers) as pool:
         outcomes = list(pool.map(partial(_run, tree, options), sorted(names)))
     print(f"{outcomes.count(True)} files passed, {outcomes.count(False)} failed. The logs are in {tree / 'logs'}")

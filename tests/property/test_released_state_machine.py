@@ -19,11 +19,11 @@ from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
 from raftstate.state.machine import StateMachine
 from raftstate.state.txn_messages import REWORDED_AT_LEVEL
-from tests.support.nodes.released import DIGEST_FUNCTION, RELEASES, command, released
+from tests.support.nodes.released import DIGEST_FUNCTION, PREVIOUS, command, released
 from tests.support.state import commands as state_commands
 from tests.support.state.random_config import configuration_log
 
-LEVEL = RELEASES[-1].level
+LEVEL = PREVIOUS.level
 REPLAY = f"""{DIGEST_FUNCTION}
 import functools, sys, msgspec
 # The release's digest evaluates a row's annotations for every row, which would be most of this test's time.

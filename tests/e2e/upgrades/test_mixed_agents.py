@@ -1,4 +1,4 @@
-"""Client agents and sidecars of earlier releases, together with current sidecars and the current CLI."""
+"""Client agents and sidecars of the previous release, together with current sidecars and the current CLI."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.apps.echoes import CLIENTS, HttpEcho, TcpEcho, echoes
 from tests.support.apps.grpc_echo import grpc_echo_in_thread
 from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import Mesh, cleaned, running
-from tests.support.nodes.released import RELEASES, V0_3, V0_4, V0_7, Release, released
+from tests.support.nodes.released import PREVIOUS, released
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.state.large_entries import entry, hosts, route, rules
 
@@ -41,9 +41,8 @@ def old_agent(lictor: Mesh, tree: Path) -> Iterator[None]:
         supervisor.stop(["client-2"])
 
 
-@pytest.mark.parametrize("release", [V0_3, V0_4, V0_7], ids=lambda release: release.commit)
-def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, release: Release) -> None:
-    tree = released(release)
+def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh) -> None:
+    tree = released()
     code = {"new": {}, "old": {"PYTHONPATH": str(tree)}}
     placements = {f"{age}{host}": (host, code[age]) for age in code for host in (CURRENT_AGENT, OLD_AGENT)}
     callees = {f"{protocol}{placement}": (protocol, placement) for protocol in CLIENTS for placement in placements}
@@ -85,23 +84,21 @@ def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, r
         wait_until(lambda: not working(), explain=working)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_path: Path) -> None:
+def test_the_cli_works_against_an_old_agent(lictor: Mesh, tmp_path: Path) -> None:
     mesh = {
-        "Intentions": [{"Source": "web", "Destination": "api", "Action": "allow", "Description": release.commit}],
+        "Intentions": [{"Source": "web", "Destination": "api", "Action": "allow", "Description": PREVIOUS.commit}],
         "ConfigEntries": [{"Kind": "service-defaults", "Name": "api", "Protocol": "http"}],
-        "KV": {"release": release.commit},
+        "KV": {"release": PREVIOUS.commit},
     }
     file = tmp_path / "mesh.json"
     file.write_text(json.dumps(mesh))
-    with old_agent(lictor, released(release)), cleaned(lictor):
+    with old_agent(lictor, released()), cleaned(lictor):
         assert "Applied." in lictor.lictor("apply", str(file), host=OLD_AGENT).stdout
         assert json.loads(lictor.lictor("export", "-format=json", host=OLD_AGENT).stdout) == mesh
         assert "Nothing to do" in lictor.lictor("apply", "-prune", str(file), host=OLD_AGENT).stdout
 
         def shows_mixed_versions(host: int) -> bool:
-            version = release.reported_version
-            return f"mixed versions: {version} on client-2; " in lictor.lictor("members", host=host).stderr
+            return f"mixed versions: {PREVIOUS.version} on client-2; " in lictor.lictor("members", host=host).stderr
 
         wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT))
 
@@ -117,9 +114,8 @@ def status_at(port: int, host: str, path: str) -> int:
         connection.close()
 
 
-@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
-def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, release: Release) -> None:
-    tree = released(release)
+def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh) -> None:
+    tree = released()
     old = {"PYTHONPATH": str(tree)}
     gateways = {"old-at-new": (CURRENT_AGENT, old), "new-at-old": (OLD_AGENT, {}), "old-at-old": (OLD_AGENT, old)}
     *listeners, app_port = free_ports(8080, len(gateways) + 1)

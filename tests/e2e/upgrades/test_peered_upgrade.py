@@ -19,7 +19,7 @@ from node.version import LICTOR_VERSION
 from tests.support.apps.echoes import HttpEcho, TcpEcho, echoes
 from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import CLIENTS, Mesh
-from tests.support.nodes.released import V0_4, V0_5, Release, released
+from tests.support.nodes.released import PREVIOUS, released
 from tests.support.ports import cluster_offset
 from tests.support.promises import wait_until
 
@@ -102,12 +102,10 @@ def deploy(site: Site, peer: str, ports: Mapping[str, int]) -> None:
     site.stand("web", "web", upstreams=",".join(f"{name}={name}@{peer}.peer" for name in PROTOCOLS), host=1)
 
 
-def upgrade(name: str, site: Site, traffic: Traffic, affected: set[str]) -> None:
+def upgrade(name: str, site: Site, traffic: Traffic) -> None:
     site.install(ROOT)
     preview = json.loads(site.lictor("upgrade", "-dry-run", "-json").stdout)
-    assert {
-        row["Name"] for row in preview["Changes"] if row["Kind"] == "service" and row["Release"] == "0.5.0"
-    } == affected
+    assert [row for row in preview["Changes"] if row["Kind"] == "service"] == []
     supervisor = site.supervisor
     for node in (row["Name"] for row in preview["Nodes"]):
         with traffic.during(f"the restart of {node} in {name}"):
@@ -120,11 +118,8 @@ def upgrade(name: str, site: Site, traffic: Traffic, affected: set[str]) -> None
     wait_until(lambda: site.versions() == {LICTOR_VERSION}, explain=site.versions)
 
 
-@pytest.mark.parametrize(("release", "affected"), [(V0_4, {"web", "http"}), (V0_5, set())], ids=["0.4.0", "0.5.0"])
-def test_no_call_between_peers_fails_during_their_upgrades(
-    release: Release, affected: set[str], tmp_path: Path
-) -> None:
-    tree, traffic, sites = released(release), Traffic(), {}
+def test_no_call_between_peers_fails_during_their_upgrades(tmp_path: Path) -> None:
+    tree, traffic, sites = released(), Traffic(), {}
     with ExitStack() as stack:
         ports = {
             "tcp": stack.enter_context(serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), TcpEcho))),
@@ -137,7 +132,7 @@ def test_no_call_between_peers_fails_during_their_upgrades(
             site.servers = servers
             site.install(tree)
             site.up()
-            assert site.versions() == {release.reported_version}
+            assert site.versions() == {PREVIOUS.version}
         us, eu = sites.values()
         token = eu.lictor("peering", "generate-token", "-name", "us", quiet=True).stdout.strip()
         us.lictor("peering", "establish", "-name", "eu", "-peering-token", token, quiet=True)
@@ -150,7 +145,7 @@ def test_no_call_between_peers_fails_during_their_upgrades(
 
         with traffic.running():
             for name, site in sites.items():
-                upgrade(name, site, traffic, affected)
+                upgrade(name, site, traffic)
         assert traffic.failed == []
 
         # The link still carries changes, in both directions.

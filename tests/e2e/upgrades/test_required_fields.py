@@ -1,4 +1,4 @@
-"""Every release, and real Consul, sends the fields that the API client's results require.
+"""This release, the previous one and real Consul send the fields that the API client's results require.
 
 Each agent is asked while it is empty, when it has objects of most kinds, and with a token that may read little.
 """
@@ -22,7 +22,7 @@ from raftstate.user_errors import UserFacingError
 from tests.support.api.required_fields import Responses
 from tests.support.client_results import calls
 from tests.support.nodes.dev_agent import running
-from tests.support.nodes.released import RELEASES, V0_1, Agent, Release, released
+from tests.support.nodes.released import PREVIOUS, Agent, Release, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
@@ -88,7 +88,7 @@ def check_agent(port: int) -> None:
     responses = Responses()
     read_everything(api, responses)
     for method, path, body in WRITES:
-        with suppress(UserFacingError):  # the first release has no prepared queries, for example
+        with suppress(UserFacingError):  # an old Consul lacks some of them
             if (response := api.write(method, path, body)).body:
                 responses.add(method, path, response.json())
     wait_until(lambda: api.health.proxies("x").fetch())
@@ -118,7 +118,7 @@ def server(tree: Path, directory: Path) -> Iterator[int]:
         agent.end()
 
 
-@pytest.mark.parametrize("release", [V0_1, *RELEASES, None], ids=lambda item: item.commit if item else "current")
+@pytest.mark.parametrize("release", [PREVIOUS, None], ids=["previous", "current"])
 def test_a_release_sends_the_required_fields(release: Release | None, tmp_path: Path) -> None:
     with server(released(release) if release else ROOT, tmp_path) as port:
         check_agent(port)

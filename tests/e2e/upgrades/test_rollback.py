@@ -6,28 +6,21 @@ import asyncio
 import json
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
-from unittest.mock import patch
 
-import aiohttp
 import pytest
 
 from cli.main import main
 from node.errors import Refused
-from node.processes.kubernetes.sync.catalog_api import Catalog
-from node.processes.kubernetes.sync.catalog_writer import CatalogWriter
-from node.processes.kubernetes.sync.instances import Selection
 from node.server.backend import feature_level
 from raftstate.model.levels import LEVEL
-from raftstate.model.rows.kubernetes import KubernetesService, PortMapping
 from raftstate.replica.snapshots import SnapshotManager
 from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.nodes.federation import Datacenter, federation
-from tests.support.nodes.released import LOWER_LEVEL_RELEASES, RELEASES, V0_6, Agent, Release, agents, released
+from tests.support.nodes.released import PREVIOUS, Agent, agents, released
 from tests.support.nodes.rolling_upgrade import NAMES, NEW, finalize, require_refusal, writing
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.newer import new_field, new_kind
@@ -39,16 +32,8 @@ pytestmark = pytest.mark.slow
 async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await upgrade_roll_back_and_upgrade(LOWER_LEVEL_RELEASES[-1], tmp_path, monkeypatch)
-
-
-async def test_nor_with_the_last_release_whatever_its_level(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    await upgrade_roll_back_and_upgrade(RELEASES[-1], tmp_path, monkeypatch)
-
-
-async def upgrade_roll_back_and_upgrade(release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    tree = released(release)
-    needs_finalizing = release.level < LEVEL
+    tree = released()
+    needs_finalizing = PREVIOUS.level < LEVEL
     running = Cluster(make_config(tmp_path, 3, 1))
     servers = running.servers
     needs_snapshot = SnapshotManager._needs_snapshot
@@ -75,7 +60,7 @@ async def upgrade_roll_back_and_upgrade(release: Release, tmp_path: Path, monkey
                 await client.apply(NEW, timeout_s=PATIENCE_S)
         assert not any(server.replica.failure for server in servers.values())
 
-    with agents() as old, new_field(release.level + 1), new_kind(release.level + 1):
+    with agents() as old, new_field(PREVIOUS.level + 1), new_kind(PREVIOUS.level + 1):
         try:
             old |= {name: Agent(tree, running.config.path, name) for name in NAMES}
             await eventually(lambda: all('msg="ready:' in agent.log.read_text() for agent in old.values()))
@@ -106,7 +91,7 @@ async def upgrade_roll_back_and_upgrade(release: Release, tmp_path: Path, monkey
 
 
 async def test_a_lower_level_refuses_a_single_server_once_it_is_finalized(tmp_path: Path) -> None:
-    tree = released(LOWER_LEVEL_RELEASES[-1])
+    tree = released()
     running = Cluster(make_config(tmp_path, 1, 0))
     name = NAMES[0]
     for starts in (1, 2):
@@ -166,42 +151,3 @@ async def test_the_hold_counts_down_and_ends(upgraded: Datacenter, monkeypatch: 
         assert leader.level.current == LEVEL - 1
         leader.level._counted_at -= feature_level.HOLD_STEP_S
     await eventually(lambda: leader.level.current == LEVEL)
-
-
-@asynccontextmanager
-async def beside_0_6(datacenter: Datacenter) -> AsyncIterator[None]:
-    """Pretend that another server still runs 0.6.0."""
-    leader = await datacenter.leader()
-    with patch.object(leader.level, "_query_levels", return_value={"server-2": V0_6.level}):
-        (await leader.backend.apply(c.KVSet(KEY, b"%d" % V0_6.level))).unwrap()
-        yield
-    await eventually(lambda: leader.level.current == LEVEL - 1)
-
-
-async def test_a_leaked_node_ca_is_replaced_only_if_no_server_would_forget_the_leak(upgraded: Datacenter) -> None:
-    leader = await upgraded.leader()
-    async with beside_0_6(upgraded):
-        rejection = await upgraded.request("PUT", "/v1/operator/node-ca/replace-leaked")
-    assert (rejection.status, "server-2 runs an older release" in rejection.text) == (409, True)
-    await eventually(leader.certificates.ca)
-    with patch.object(leader.level, "_query_levels", return_value={"server-2": V0_6.level + 1}):
-        await upgraded.put("/v1/operator/node-ca/replace-leaked")
-    assert leader.level.current == LEVEL - 1
-
-
-async def test_kubernetes_sync_omits_what_0_6_cannot_store(upgraded: Datacenter) -> None:
-    port = PortMapping("sql", 80, 5432, (("10.1.0.2", 5433),))
-    address = f"http://{upgraded.config.node('server-1').http_endpoint}"
-
-    async def synced_ports() -> list[dict[str, object]]:
-        await writer.load()
-        await writer.write_services()
-        (row,) = await upgraded.get("/v1/internal/kubernetes/services")
-        return list(row["Service"]["Ports"])
-
-    async with aiohttp.ClientSession(address) as session:
-        writer = CatalogWriter(Catalog(session), Selection("prod", frozenset({"shop"})), "uid")
-        writer.plan.rows["shop", "db"] = KubernetesService("prod", "shop", "db", ("10.96.0.1",), (port,))
-        async with beside_0_6(upgraded):
-            assert await synced_ports() == [{"Name": "sql", "Port": 80, "Target": 5432}]
-        assert (await synced_ports())[0]["EndpointTargets"] == [["10.1.0.2", 5433]]

@@ -1,4 +1,4 @@
-"""Proxies of releases 0.9.0 and 0.10.0 keep serving while their agent is upgraded, and rolled back."""
+"""Proxies of the previous release keep serving while their agent is upgraded, and rolled back."""
 
 from __future__ import annotations
 
@@ -15,19 +15,7 @@ import pytest
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.dev_agent import is_ready
-from tests.support.nodes.released import (
-    RELEASES,
-    ROOT,
-    V0_10,
-    V0_11,
-    V0_12,
-    V0_13,
-    Agent,
-    Release,
-    agents,
-    command,
-    released,
-)
+from tests.support.nodes.released import ROOT, Agent, agents, command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.proxy_comparison.mesh import ENVOY, PAIRINGS, PairedMesh, Pairing, apps_and_proxies
@@ -71,14 +59,7 @@ def open_websocket(port: int) -> socket.socket:
     return sock
 
 
-@pytest.mark.parametrize(
-    ("release", "status_before"),
-    [(V0_10, 403), (V0_11, 403), (V0_12, 403), (V0_13, 403)],
-    ids=["0.10", "0.11", "0.12", "0.13"],
-)
-def test_calls_continue_and_the_missed_denial_is_enforced(
-    tmp_path: Path, release: Release, status_before: int
-) -> None:
+def test_calls_continue_and_denials_hold(tmp_path: Path) -> None:
     need_envoy()
     config = make_config(tmp_path, 1, 0)
     http_port, grpc_port = free_ports(2)
@@ -86,7 +67,7 @@ def test_calls_continue_and_the_missed_denial_is_enforced(
     config.path.write_text(config.path.read_text().replace("http_port = 0", listeners, 1))
     mesh = PairedMesh(f"127.0.0.1:{http_port}", tmp_path, default_allow=False)
     ports = [mesh.ports["web", "api", pairing] for pairing in PAIRINGS]
-    missed = Request("web", "api", "DELETE", "/?to=alt")
+    denied = Request("web", "api", "DELETE", "/?to=alt")
     stop = threading.Event()
 
     def start(tree: Path) -> None:
@@ -94,19 +75,18 @@ def test_calls_continue_and_the_missed_denial_is_enforced(
         wait_until(lambda: is_ready(f"127.0.0.1:{http_port}"))
 
     with agents() as running, ExitStack() as stack:
-        start(released(release))
-        stack.enter_context(apps_and_proxies(mesh, tmp_path, command(released(release), "-m", "cli"), drain_s=1))
+        start(released())
+        stack.enter_context(apps_and_proxies(mesh, tmp_path, command(released(), "-m", "cli"), drain_s=1))
         mesh.configure(ENTRIES, dict.fromkeys(INSTANCES, "passing"), "http")
-        wait_until(lambda: {mesh.call(pairing, missed).status for pairing in PAIRINGS}, equals={status_before})
+        wait_until(lambda: {mesh.call(pairing, denied).status for pairing in PAIRINGS}, equals={403})
         websockets = [stack.enter_context(open_websocket(port)) for port in ports]
         pool = stack.enter_context(ThreadPoolExecutor(len(ports)))
         stack.callback(stop.set)
         callers = [pool.submit(keep_calling, port, stop) for port in ports]
-        rollback = [(released(release), status_before)] if release == RELEASES[-1] else []
-        for tree, status in (ROOT, 403), *rollback:
+        for tree in (ROOT, released()):
             running["server"].end()
             start(tree)
-            wait_until(lambda: mesh.call(Pairing(ENVOY, ENVOY), missed).status, equals=status)
+            wait_until(lambda: mesh.call(Pairing(ENVOY, ENVOY), denied).status, equals=403)
             mesh.wait_for_agent()
         stop.set()
         for pairing, caller in zip(PAIRINGS, callers, strict=True):

@@ -8,7 +8,7 @@ from node.version import LICTOR_VERSION
 from tests.previous_release.__main__ import RELEASE, TESTS, main
 from tests.previous_release.checkout import LIBRARY, WrongProgram, changed_files, check_out
 from tests.previous_release.exclusions import EXCLUSIONS
-from tests.support.nodes.released import V0_10
+from tests.support.nodes.released import PREVIOUS
 
 pytestmark = pytest.mark.slow
 
@@ -66,4 +66,4 @@ def test_the_gate_gets_the_files_that_have_changed_or_read_the_manual(tree, caps
 
 
 def test_a_test_file_that_has_changed_since_a_release_is_found():
-    assert "upgrades/test_running_envoys.py" in changed_files(V0_10.commit, TESTS)
+    assert "upgrades/test_running_envoys.py" in changed_files(PREVIOUS.commit, TESTS)
