@@ -53,6 +53,7 @@ _BY_STATUS = {400: BAD_REQUEST, 401: ACLS_DISABLED, 403: PERMISSION_DENIED, 404:
 _OLDER_MESSAGES = (
     (DATACENTER_UNREACHABLE, (500,), r"^No path to"),
     (NO_LEADER, (500, 503), r"No cluster leader"),
+    (UNKNOWN_OUTCOME, (500,), r"\boutcome (of .* )?is unknown"),  # never a rejection, even if a proxy drops the code
     (TOKEN_UNVERIFIED, (403,), r"the token cannot be checked now"),
     (TOKEN_NOT_FOUND, (403,), r"ACL not found$"),
     (ACLS_DISABLED, (500,), r"ACL support disabled"),
