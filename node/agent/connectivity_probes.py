@@ -1,6 +1,6 @@
 """Connectivity probes from an instance on this host, run by its sidecar or else by this agent.
 
-Envoy and sidecars of older releases cannot run probes. The agent then uses the instance's leaf certificate.
+Envoy cannot run probes. The agent then uses the instance's leaf certificate.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from node.backend.interface import Backend, backend_of
 from node.backend.protocol.reports import AgentProbeRequest
 from node.backend.selection.listed_instances import instances_query, remote_endpoints
 from node.backend.selection.proxy_settings import endpoints_of
-from node.observability.traffic import older
 from proxy.net.os_errors import reason_of
 from raftstate.lookups import connect_in_turn
 from raftstate.model.proxy.plan import Target
@@ -54,7 +53,7 @@ async def run_probes(
     if results is None:
         results = await _probe_from_agent(backend, leaves, request, targets, probes.upstreams_of(request.instance))
     outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
-    return older.completed_probes(request, [outcomes.get(callee, GONE) for callee in callees])
+    return tuple(outcomes.get(callee, GONE) for callee in callees)
 
 
 async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:

@@ -14,19 +14,7 @@ SNAPSHOTS = os.path.join(sys.prefix, "snapshots")
 
 def snapshot_python() -> str:
     """Return the interpreter for this process. It does not exist in a snapshot, nor in an unpacked archive."""
-    parent_code = os.environ.get("PYTHONPATH", "").partition(os.pathsep)[0]
-    if os.path.dirname(parent_code) == SNAPSHOTS:
-        return host_python(parent_code)
     return os.path.realpath(os.path.join(SNAPSHOTS, "current/libexec/python3"))
-
-
-def host_python(snapshot: str) -> str:
-    """Return the interpreter for a new worker of a proxy from 0.5.0, whose snapshot was built for the host's."""
-    import glob
-
-    (library,) = glob.glob("_core.cpython-3*.so", root_dir=os.path.join(snapshot, "msgspec"))
-    minor_version = library.split("-")[1].removeprefix("3")
-    return f"/usr/bin/python3.{minor_version}"
 
 
 if os.path.exists(python := snapshot_python()):

@@ -168,8 +168,8 @@ async def _probe(
         return ProbeResult("wrong-service", f"it {ONLY_DEFAULT_PORT}")
     if code == frames.NORMAL and text:
         return ProbeResult("unusable-answer", text)
-    if code == frames.NORMAL or (code == frames.WRONG_SERVICE and probe_name(callee.service) in text):
-        return ProbeResult()  # WRONG_SERVICE comes from a sidecar of an older release, which does not support probes
+    if code == frames.NORMAL:
+        return ProbeResult()
     return ProbeResult(frames.CODE_NAMES.get(code, "lost"), text, peer_cause=peer_cause or UNSET)
 
 

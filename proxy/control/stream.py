@@ -290,7 +290,7 @@ class UpdateStream:
 
     async def announce_finish(self) -> None:
         """Report that the wrapped command has succeeded, so that the sidecar's exit is not taken for a failure."""
-        self._finished = self._traffic.accepts_outcomes and not self.replaced
+        self._finished = self._traffic.is_requested and not self.replaced
         if self._finished:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._send_ack(), FINISH_TIMEOUT_S)
@@ -357,7 +357,7 @@ class UpdateStream:
                 finished=self._finished,
                 open_calls=open_calls,
                 app_error=self._app_error(),
-                probe_reports=self._traffic.accepted_probes(self._prober.take_results()),
+                probe_reports=tuple(self._prober.take_results()),
             )
             body = to_json(ack) if ack != SidecarAck() else b""
             try:

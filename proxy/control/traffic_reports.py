@@ -10,19 +10,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from proxy.control.older_agents import (
-    compatible_counts,
-    compatible_ejections,
-    compatible_observations,
-    compatible_probes,
-    compatible_routes,
-)
+from proxy.control.older_agents import compatible_counts
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.draining import OpenCalls
 from raftstate.model.proxy.external import STATES_MAX, ExternalState
 from raftstate.model.proxy.route_traffic import RouteCounts
-from raftstate.model.proxy.sidecar import ProbeReport, SidecarAck, Watch
+from raftstate.model.proxy.sidecar import SidecarAck, Watch
 from raftstate.model.proxy.traffic import (
     CallerCounts,
     SidecarTraffic,
@@ -95,26 +89,14 @@ class TrafficReports:
         self._sidecar.tap(taps, self._buffer_call)
 
     def _buffer_call(self, call: TappedCall) -> None:
-        if call.gateway and not self._accepts_diagnostics:
-            return
         self._calls.append(call)
         if len(self._calls) == 1:
             self.on_call()
 
     @property
-    def accepts_details(self) -> bool:
-        """Whether the agent accepts error details, ejections and version acks. Release 0.2.0 rejects them."""
-        return self._watch is not None and self._watch.details
-
-    @property
-    def _accepts_diagnostics(self) -> bool:
-        """Whether the agent accepts reason codes, route counts and log lines, which were added in 0.4.0."""
-        return self._watch is not None and self._watch.reason_codes
-
-    @property
-    def accepts_outcomes(self) -> bool:
-        """Whether the agent accepts the fields that were added in 0.6.0."""
-        return self._watch is not None and self._watch.call_outcomes
+    def is_requested(self) -> bool:
+        """Whether the agent wants reports. It wants none from a process that was replaced."""
+        return self._watch is not None
 
     @property
     def is_watched(self) -> bool:
@@ -142,12 +124,12 @@ class TrafficReports:
             tuple(counts for counts in changed if not counts.destination),
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            ejected=compatible_ejections(report.ejected, self._watch),
+            ejected=report.ejected,
             plaintext=report.plaintext,
             redirection=report.redirection,
-            observations=compatible_observations(report.observations, self._watch),
-            routes=self._changed_routes(compatible_routes(report.routes, self._watch)),
-            breakdown=self._take_breakdown(self._watch.breakdowns) if self._watch.figures else None,
+            observations=report.observations,
+            routes=self._changed_routes(report.routes),
+            breakdown=self._take_breakdown(self._watch.breakdowns),
             watched=self._watch.breakdowns,
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
         )
@@ -204,18 +186,17 @@ class TrafficReports:
             calls=self.take_calls(),
             providers_to_refresh=sidecar.providers_to_refresh(),
         )
-        if not self.accepts_details:
+        if not self.is_requested:
             return ack
         report = sidecar.status()
-        is_recent_agent = self._accepts_diagnostics  # agents up to 0.3.0 need all external service names for taps
         return msgspec.structs.replace(
             ack,
             version=version,
             error=report.error,
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
-            log=self._backlog.drain() if is_recent_agent else (),
-            external=_truncate_states(report.external) if is_recent_agent else report.external,
+            log=self._backlog.drain(),
+            external=_truncate_states(report.external),
         )
 
     async def take_open_calls(self) -> OpenCalls | None:
@@ -224,10 +205,6 @@ class TrafficReports:
             return None
         self.wants_count = False
         return await self._sidecar.open_calls()
-
-    def accepted_probes(self, reports: Iterable[ProbeReport]) -> tuple[ProbeReport, ...]:
-        """Return the results of probes in the form that the agent accepts."""
-        return tuple(compatible_probes(report, self._watch) for report in reports)
 
     def take_calls(self) -> tuple[TappedCall, ...]:
         """Return and clear the queued calls."""

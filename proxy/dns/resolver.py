@@ -170,8 +170,8 @@ class Resolver:
     async def _from_agent(self, query: bytes, name: DnsName | None, *, udp: bool) -> bytes:
         """Return the agent's response, in which the instances of mesh services have aliases; empty on failure."""
         response = await self._query_agent(query, udp) if self._query_agent is not None else DnsMessage()
-        if response.upstreams is None:  # an older agent, which returns real addresses
-            return b"" if name is not None and self._is_in_mesh(name) else response.message
+        if response.upstreams is None:
+            return b""
         for upstream in response.upstreams:
             if (address := socket.inet_aton(alias_address(upstream))) in response.message:
                 if address in self._config.destinations.by_address:

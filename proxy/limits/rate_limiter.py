@@ -112,7 +112,7 @@ class _Limit:
         self._header = limit.header.lower().encode()
 
     def rejection(self, request: Request, client: str) -> str:
-        """Return the message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
+        """Return the message of a rejection."""
         is_untrusted = self._limit.per == CLIENT and not client and bool(request.values(b"x-forwarded-for"))
         return f"{self._description}{_UNTRUSTED if is_untrusted else ''}, by {self._entry_name}"
 

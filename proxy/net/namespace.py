@@ -111,14 +111,14 @@ class NamespaceLink:
         """Return the addresses at which the app listens on a TCP port, or on any; None if that is not known."""
         try:
             return self._exchange([ADDRESSES, port])[0][1:]
-        except OSError:  # an older keeper cannot tell
+        except OSError:
             return None
 
     def bound_addresses(self, port: int) -> list[str] | None:
         """Return the addresses that the app has bound on a TCP port; None if that is not known."""
         try:
             return self._exchange([BOUND, port])[0][1:]
-        except OSError:  # a keeper of 0.5.0 cannot tell
+        except OSError:
             return None
 
     def packet_sockets(self) -> list[socket.socket]:

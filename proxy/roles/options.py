@@ -57,8 +57,6 @@ class SidecarOptions:
     """Additional resource attributes for the spans."""
     otlp_sample: float = 0.0
     """The fraction of untraced requests for which a trace is started, 0 to 1."""
-    ticket_keys: bytes = field(default=b"", repr=False)
-    """The initial ticket secret. Set only when a parent process still running 0.3.0 starts an upgraded worker."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
     forward_proxy: ForwardProxy | None = None
@@ -73,10 +71,6 @@ class SidecarOptions:
     """The control socket of the keeper of the app's network namespace; -1 if the app shares the sidecar's network."""
     standby_ports: frozenset[int] = frozenset()
     """The upstream ports that may be in use; see `proxy.listeners.standby`."""
-
-    def __post_init__(self) -> None:
-        if self.ticket_keys:
-            self.ticket_secret.secret = self.ticket_keys
 
 
 class BoundPorts(msgspec.Struct, frozen=True):

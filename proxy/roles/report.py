@@ -19,7 +19,7 @@ from raftstate.model.proxy.transparent import EgressCounts, merged_egress
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """What a proxy reports to its agent.
 
-    Workers send it to a parent that may run an older release, so the wire names must not change.
+    Workers send it to a parent that may run the previous release, so the wire names must not change.
     """
 
     traffic: tuple[CallerCounts, ...] = ()

@@ -49,7 +49,6 @@ class LocalRejections:
             reason = Refusal("denied", "", f"{message} {me.service} to call it.")
             cause = PLAIN_DENIAL
         else:
-            # Keep this wording: agents before 0.4.0 parse the sentence for the detail.
             message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
             reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
             entry = ("service-defaults", me.service) if is_overflow else ()

@@ -105,12 +105,9 @@ class AppNamespace:
     def _packet_sockets(self) -> list[socket.socket]:
         sockets = self.link.packet_sockets()
         if self.settings.is_private and not sockets:
-            is_older = self._keeper is None and self.link.app_addresses() is None
             log.warning(
-                "connections are accepted before their destination is checked, and dropped UDP is not counted: %s",
-                "0.4.0 has created the app's namespace, which a reload keeps; restart this sidecar"
-                if is_older
-                else "the kernel lacks one of the modules nft_tproxy, nft_socket, nft_log and nfnetlink_log",
+                "connections are accepted before their destination is checked, and dropped UDP is not counted: the "
+                "kernel lacks one of the modules nft_tproxy, nft_socket, nft_log and nfnetlink_log"
             )
         return sockets
 

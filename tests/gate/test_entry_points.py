@@ -1,4 +1,4 @@
-"""The module paths that installed units, plugins and the running processes of earlier releases name."""
+"""The module paths that installed units, plugins and the running processes of the previous release name."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 # Most end-to-end tests run `python -m cli`.
 RUN_WITH_DASH_M = (
     "cli.sidecar.reload",
-    "cli.transparent.keeper",
     "node.host.reload",
     "node.migration.worker",
     "proxy.transparent.keeper",
@@ -21,8 +20,6 @@ RUN_WITH_DASH_M = (
 IMPORTED = (
     "cli.main:main",
     "cli.redirect.cni:main",
-    "cli.sidecar.app_process:wait_for_app_exit",
-    "cli.sidecar.keeper:Keeper",
     "pytest_lictor.plugin:pytest_configure",
 )
 

@@ -27,10 +27,10 @@ DIRECT = {"DialedDirectly": True}
 class Shell:
     """An app behind a transparent sidecar, which replies to each line with a line."""
 
-    def __init__(self, cluster: Cluster, name: str, *app: str, lictor: Sequence[str] = LICTOR) -> None:
+    def __init__(self, cluster: Cluster, name: str, *app: str) -> None:
         cluster.api("agent/service/register", {"Name": name})
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
-        command = *lictor, "connect", "-service-id", name, "-transparent", "--", *app
+        command = *LICTOR, "connect", "-service-id", name, "-transparent", "--", *app
         self._process = cluster.start(name, *command, **pipes)
 
     def ask(self, request: object) -> Any:

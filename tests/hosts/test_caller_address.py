@@ -6,16 +6,14 @@ import os
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.hosts.cluster import LICTOR, environment, wait_until
+from tests.hosts.cluster import LICTOR, wait_until
 from tests.hosts.shells import ADDRESSES, RUN_COMMANDS, Shell, lictor, members, program
 from tests.hosts.transparent.generated_mesh import Cluster
 from tests.support.envoy.sidecars import need_envoy
-from tests.support.nodes import released
 from tests.support.promises import PATIENCE_S
 from tests.support.system.hosts import Network
 
@@ -101,17 +99,6 @@ def test_an_explicit_sidecar_opts_in(local: Cluster, client: Client) -> None:
     local.entry("service-defaults", "plain", CallerAddress="remote")
     expect(client, "plain", 7001, local.host.address)
     expect(client, "plain", 7002, "127.0.0.1")
-
-
-def test_a_sidecar_that_ignores_the_setting_is_reported(local: Cluster) -> None:
-    register(local, "old", 7004)
-    local.entry("service-defaults", "old", CallerAddress="remote")
-    local.start(
-        "old", *released.command(released.released(released.V0_5), "-m", "cli", "connect", "-service-id", "old")
-    )
-    for command in ("check", "status"):
-        run = partial(local.host.run, *LICTOR, command, env=environment(), check=False)
-        wait_until(lambda run=run: "still sees mesh callers at 127.0.0.1" in " ".join(run().stdout.split()))
 
 
 @pytest.mark.external

@@ -11,7 +11,6 @@ import pytest
 from tests.hosts.cluster import LICTOR, wait_until
 from tests.hosts.shells import ADDRESSES, DIRECT, RUN_COMMANDS, Calls, Shell, lictor, members, program
 from tests.hosts.transparent.generated_mesh import APPS, Cluster
-from tests.support.nodes import released
 from tests.support.system.hosts import Network
 
 HTTP, ADMIN, DB = 8080, 9090, 5432
@@ -57,8 +56,6 @@ def test_a_transparent_app_selects_a_port_by_name_or_number(network: Network, lo
     for service in ("api", "single"):
         local.entry("service-intentions", service, Sources=[{"Name": "*", "Action": "allow"}])
     web = Shell(local, "web", *APPS, "call")
-    old_release = released.command(released.released(released.V0_4), "-m", "cli")
-    old = Shell(local, "old", *APPS, "call", lictor=old_release)
 
     single: Calls = {("single.service.consul", port): {("one", 7000)} for port in (7000, 7001, 80)}
     calls = dict(single)
@@ -74,10 +71,6 @@ def test_a_transparent_app_selects_a_port_by_name_or_number(network: Network, lo
     calls |= {("api.service.db.port.consul", port): {("near", DB)} for port in (0, 80)}  # 0 is an SRV lookup
     calls |= {(local.host.address, port): {("near", port)} for port in (HTTP, ADMIN, DB)}
     web.expect(calls)
-
-    # It cannot tell the numbers apart, so it must not deliver them.
-    old.expect(single | {("api.service.consul", port): FAILS for port in (ADMIN, DB)})
-    old.expect({(local.host.address, HTTP): FAILS, (local.host.address, DB): FAILS})
 
     def findings() -> dict[str, str]:
         web.expect({("api.service.consul", 1234): FAILS})

@@ -448,13 +448,13 @@ def _sidecar_problem(api: Api, sidecar_id: str) -> str:
 
 
 def _reports_failed_start(row: results.Check) -> bool:
-    from node.observability.traffic import older  # imported late: the other subcommands do not need the stored types
+    # Imported late: the other subcommands do not need the stored types.
     from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
     from raftstate.model.rows.catalog import Check
 
     check = Check(node="", check_id=row["CheckID"], output=row["Output"], definition=row["Definition"] or {})
-    facts = facts_in(check) or older.sidecar_facts(check)
-    return facts.down_reason is DownReason.START_FAILED
+    facts = facts_in(check)
+    return facts is not None and facts.down_reason is DownReason.START_FAILED
 
 
 commands |= services.commands | permissions.commands

@@ -67,7 +67,7 @@ Key = tuple[str, str]
 
 
 class _SavedLeaf(NamedTuple):
-    """The contents of a leaf's file. Older agents reject the last field, so it is written only if it is true."""
+    """The contents of a leaf's file. The last field may be missing."""
 
     service: str
     instance: str
@@ -77,7 +77,7 @@ class _SavedLeaf(NamedTuple):
 
 
 class _LeafHistory(Leaf, frozen=True):
-    """A leaf as it is saved. Agents up to 0.6.0 ignore the additional field."""
+    """A leaf as it is saved."""
 
     replaced: dict[str, str] = {}
     """The end of each earlier leaf's validity, by serial number."""
@@ -264,8 +264,7 @@ class LeafManager:
     def _save(self, key: Key, leaf: Leaf, *, was_registered: bool) -> None:
         """Write a leaf's file. Blocks on the disk. Raises OSError."""
         history = _LeafHistory(**msgspec.structs.asdict(leaf), replaced=self._saved_serials(key))
-        saved = (*key, history, True) if was_registered else (*key, history)
-        write_private(self._path(key), msgspec.json.encode(saved))
+        write_private(self._path(key), msgspec.json.encode((*key, history, was_registered)))
 
     def _roots_changed(self) -> None:
         self.root_changes.notify()

@@ -43,8 +43,7 @@ class PortTableFeed:
     def table(self, key: str) -> PortTable:
         """Return a watched service's table.
 
-        It includes the ports of the service's sidecars, so that it never lags behind the endpoints. They are also all
-        that servers of 0.5.0 can tell.
+        It includes the ports of the service's sidecars, so that it never lags behind the endpoints.
         """
         stored, proxies = self._views[key]
         table = _stored_table(stored, key).including(declared_ports(proxies))

@@ -7,8 +7,6 @@ the responses that a sidecar sends for a dead or hung app, which have a header, 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from node.api.envoy.types import EnvoyConfig
 from proxy.message.local_reply import APP_DOWN_HEADER, APP_FAILURES, FAILURES_TO_EJECT
 
@@ -66,10 +64,10 @@ def failover_errors() -> EnvoyConfig:
     return {"outlier_detection": {"error_matcher": {"or_match": {"rules": rules}}}}
 
 
-def mark_dead_app(mesh_listener: EnvoyConfig, flags: Sequence[str]) -> None:
-    """Add the header to the responses that Envoy sends if its application fails, which have these flags."""
+def mark_dead_app(mesh_listener: EnvoyConfig) -> None:
+    """Add the header to the responses that Envoy sends if its application fails."""
     mapper = {
-        "filter": {"response_flag_filter": {"flags": list(flags)}},
+        "filter": {"response_flag_filter": {"flags": list(APP_FAILURE_FLAGS)}},
         "headers_to_add": [{"header": {"key": APP_DOWN_HEADER, "value": "true"}}],
     }
     for chain in mesh_listener["filter_chains"]:

@@ -7,7 +7,7 @@ At low request rates, the sample therefore overestimates the share of failures.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -24,9 +24,7 @@ from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR, RefusalKind
 from raftstate.model.values.grpc import FAILED_GRPC_NAMES, is_server_error, status_name
 
 METADATA_KEY = "lictor.failed_calls"
-"""The version of the log, in an Envoy's bootstrap. A running Envoy keeps it: a change would close its connections."""
-_GRPC_ERRORS = {1: FAILED_GRPC_NAMES - {"UNIMPLEMENTED"}, 2: FAILED_GRPC_NAMES}
-"""The statuses that are always logged, by version. Releases up to 0.7.0 have version 1."""
+"""In the bootstrap of an Envoy that can send the log. Those of Consul lack it."""
 TAG = "upstream"
 REQUESTS_PER_SAMPLE = 200
 _GRPC_STATUS = "grpc-status"
@@ -50,14 +48,7 @@ _RESPONSE_FLAGS = {
 """The reason and the description for each field of Envoy's ``ResponseFlags`` that means a failure."""
 
 
-def version_in(metadata: Mapping[str, Any]) -> int:
-    """Return the version of the log that an Envoy's bootstrap asks for; 0 if it asks for none."""
-    if METADATA_KEY not in metadata:
-        return 0
-    return 2 if metadata[METADATA_KEY] == "2" else 1
-
-
-def access_log(upstream: SidecarUpstream, version: int) -> EnvoyConfig:
+def access_log(upstream: SidecarUpstream) -> EnvoyConfig:
     """Return the access log of an upstream's connection manager or TCP proxy."""
     common = {**denied_calls.agent_log("failed"), "custom_tags": [{"tag": TAG, "literal": {"value": upstream.name}}]}
     if not is_http(upstream.protocol):
@@ -71,13 +62,13 @@ def access_log(upstream: SidecarUpstream, version: int) -> EnvoyConfig:
         additional_response_headers_to_log=[_GRPC_STATUS, _CONTENT_LENGTH, _CHALLENGE],
         additional_response_trailers_to_log=[_GRPC_STATUS],
     )
-    return {**logger, "filter": _failed_or_sampled(version)}
+    return {**logger, "filter": _failed_or_sampled()}
 
 
-def _failed_or_sampled(version: int) -> EnvoyConfig:
+def _failed_or_sampled() -> EnvoyConfig:
     is_rejection = {"or_filter": {"filters": [_status_is("EQ", status) for status in _REJECTIONS]}}
     is_grpc = {"header_filter": {"header": {"name": "content-type", "string_match": {"prefix": "application/grpc"}}}}
-    grpc_error = {"grpc_status_filter": {"statuses": sorted(_GRPC_ERRORS[version])}}
+    grpc_error = {"grpc_status_filter": {"statuses": sorted(FAILED_GRPC_NAMES)}}
     sample = {
         "runtime_key": "lictor.sampled_requests",
         "percent_sampled": {"numerator": 10_000 // REQUESTS_PER_SAMPLE, "denominator": "TEN_THOUSAND"},

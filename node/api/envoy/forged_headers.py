@@ -13,7 +13,7 @@ _FORGED_TRAILERS = (
     "x-(?:forwarded|envoy|lictor)-.*|forwarded|x-real-ip",
     b"|".join(OVERRIDE_HEADERS).decode(),
 )
-"""Two expressions, because the bootstrap of an older release allows only short ones."""
+"""Two expressions, because Envoy allows only short ones unless its bootstrap raises the limit."""
 
 
 def removal_filter(*, trailers: bool = True) -> EnvoyConfig:

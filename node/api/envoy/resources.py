@@ -13,7 +13,6 @@ from node.api.envoy import (
     clusters,
     ejection,
     listeners,
-    older_bootstraps,
     older_versions,
     outbound,
     plaintext,
@@ -43,10 +42,9 @@ def resources(
     remote: Sequence[RemoteChains] = (),
     *,
     has_agent_cluster: bool = False,
-    failure_log: int = 0,
+    logs_failures: bool = False,
     detaches_tcp_proxies: bool = False,
     marks_dead_app: bool = False,
-    has_older_bootstrap: bool = False,
     envoy_version: tuple[int, ...] = (),
     failures: CompileFailures | None = None,
 ) -> Resources:
@@ -79,11 +77,8 @@ def resources(
         with part(types.MESH_LISTENER) as own:
             mesh = _add_local_callers(own, snapshot, chains, report_denials=reports)
             mesh["filter_chains"] += _add_remote_callers(own, remote, report_denials=reports)
-            if has_older_bootstrap:
-                older_bootstraps.keep_inbound(mesh, own[types.EXTENSION], snapshot)
             if marks_dead_app:
-                flags = older_bootstraps.APP_FAILURE_FLAGS if has_older_bootstrap else ejection.APP_FAILURE_FLAGS
-                ejection.mark_dead_app(mesh, flags)
+                ejection.mark_dead_app(mesh)
             mesh["filter_chains"] += uploads.chains_for(mesh["filter_chains"])
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
@@ -106,10 +101,8 @@ def resources(
             if is_http(upstream.protocol):
                 own[types.ROUTES][name] = listeners.upstream_routes(upstream)
             listener = listeners.upstream_listener(
-                upstream, snapshot.self, generations.get(name, 0), failure_log=failure_log
+                upstream, snapshot.self, generations.get(name, 0), logs_failures=logs_failures
             )
-            if has_older_bootstrap and is_http(upstream.protocol):
-                older_bootstraps.keep_upstream(listener, own[types.ROUTES][name])
             if upstream.on_demand:
                 (on_demand[upstream.name],) = listener["filter_chains"]
             else:

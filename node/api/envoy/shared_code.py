@@ -39,7 +39,7 @@ def _with_shared_routes(manager: EnvoyConfig, resources: Resources) -> EnvoyConf
     """Return a connection manager without code, and add its routes to the resources."""
     own_filters = {item["name"]: item for item in manager["http_filters"] if _is_own_lua(item)}
     name = next((name for name in own_filters if name.startswith(types.REQUEST_VIEW)), None)
-    if name is None:  # see `node.api.envoy.older_bootstraps`
+    if name is None:
         return manager
     result = dict(manager)
     routes = result.pop("route_config")

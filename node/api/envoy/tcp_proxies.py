@@ -14,7 +14,7 @@ from node.api.envoy import access_logs, types
 from node.api.envoy.types import EnvoyConfig
 
 METADATA_KEY = "lictor.draining"
-"""Set in bootstraps since 0.7.0. Other Envoys keep their chains, so that an agent's upgrade closes no connection."""
+"""Set in Lictor's bootstraps. Other Envoys keep their chains, so that an agent's upgrade closes no connection."""
 PREFIX = "tcp-proxy/"
 
 

@@ -19,7 +19,7 @@ denial is listed.
 
 A code names its causes together with a *relation*, which says where a cause must be: at the same service or node, for
 the same calls, or on the way to an upstream. The engine follows these relations transitively. Rules decide by fields,
-never by text. What older releases send only as text is converted on arrival (`node.observability.traffic.older`).
+never by text. What is reported only as text is converted on arrival (`node.observability.traffic.text_facts`).
 
 A cause is at least as severe as the symptoms that it explains. So an instance that is down while others serve is a
 warning, and becomes a problem when calls fail because of it. The same holds for deliberate failures, such as rate

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterable, Sequence
 
 from node.backend.selection.external_checks import EXTERNAL_NODE, is_set
-from node.observability.traffic import older
+from node.observability.traffic import text_facts
 from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, facts_in
@@ -157,7 +157,7 @@ def instance_status(
         keeps_serving=_down_reason(token_check) is DownReason.STILL_SERVING,
         check_error=f"{failing.name!r}: {_output(failing)}" if failing else "",
         failing_check_name=failing.name if failing else "",
-        check_did_not_run=failing is not None and older.lacks_descriptors(failing),
+        check_did_not_run=failing is not None and text_facts.lacks_descriptors(failing),
         alias_error=_output(_failed_check(sidecars, ALIAS_CHECK_SUFFIX)),
         maintenance_check=next(iter(maintenance_checks), None),
         lacks_gateway=lacks_gateway,
@@ -209,7 +209,7 @@ def _failed_check(sidecars: Sequence[InstanceHealth], suffix: str) -> Check | No
 
 
 def _facts_of(check: Check) -> SidecarFacts:
-    return facts_in(check) or older.sidecar_facts(check)
+    return facts_in(check) or SidecarFacts()
 
 
 def _facts(sidecars: Sequence[InstanceHealth]) -> list[SidecarFacts]:

@@ -11,7 +11,6 @@ import msgspec
 from node.backend.protocol.access_settings import differences
 from node.backend.protocol.call_rpcs import EGRESS, ENVOY_CALLER, RememberedPair
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState
-from node.observability.traffic import older
 from node.observability.traffic.caller_side import pairs_by_key, reports_calls
 from node.observability.traffic.ledger import combined_requests, requests_until
 from node.observability.traffic.pairs import Time, current_rate
@@ -264,8 +263,8 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "RecentCalls": sum(row.recent_calls for row in rows),
         "RecentErrors": sum(row.recent_errors for row in rows),
         "LastError": time_text(last_failed_row.last_error),
-        "FailedBy": older.failure_text(last_failed_row.failed_by),
-        "FailureReason": last_failed_row.failure_reason or older.failure_reason(last_failed_row.failed_by),
+        "FailedBy": last_failed_row.failed_by,
+        "FailureReason": last_failed_row.failure_reason,
     }
 
 

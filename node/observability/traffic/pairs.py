@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from node.observability.traffic import older
+from node.observability.traffic import text_facts
 from raftstate.model.proxy.observations import ABANDONED
 from raftstate.model.proxy.traffic import NO_CAUSE, Refusal, RefusalCause
 from raftstate.model.wire import Wire
@@ -74,12 +74,12 @@ class Pair(Wire, frozen=True, dict=True):
     @cached_property
     def failure(self) -> str:
         """The reason code of the last failure; empty if it is unknown."""
-        return self.failure_reason or older.failure_reason(self.failed_by)
+        return self.failure_reason
 
     @cached_property
-    def rejection(self) -> older.Rejection:
+    def rejection(self) -> text_facts.Rejection:
         """The facts of the last rejection."""
-        return older.rejection(self.refused_by, self.refusal_cause)
+        return text_facts.rejection(self.refused_by, self.refusal_cause)
 
     @property
     def rejected_share(self) -> float:

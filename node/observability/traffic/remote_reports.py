@@ -1,4 +1,4 @@
-"""Requests the reports of other nodes that the diagnosis reads, and completes those of older releases."""
+"""Requests the reports of other nodes that the diagnosis reads."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from node.backend.interface import Reads
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import FederationStatus, GetFederation
 from node.backend.protocol.reports import AgentProbeReply, AgentProbeRequest, Probe
-from node.observability.traffic import older
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
 
@@ -16,12 +15,9 @@ from raftstate.model.wire import to_msgpack
 async def probe_results(backend: Reads, request: AgentProbeRequest) -> tuple[ProbeResult, ...]:
     """Have another agent run probes. Raises NodeError."""
     reply = msgspec.convert(await call_operator(backend, Probe(to_msgpack(request))), AgentProbeReply)
-    return older.completed_probes(request, reply.results)
+    return reply.results
 
 
 async def federation_status(backend: Reads) -> FederationStatus:
     """Return the links of this node's server. Raises NodeError."""
-    federation = await call_operator(backend, GetFederation())
-    for link in federation["Links"]:
-        older.complete_link(link)
-    return federation
+    return await call_operator(backend, GetFederation())

@@ -10,7 +10,6 @@ from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.wire import Wire
 
 ENVOY = "envoy"
-OLDER = "older"
 NOT_REPORTING = "not-reporting"
 TCP = "tcp"
 REMOTE = "remote"
@@ -18,7 +17,6 @@ NO_SIDECAR = "no-sidecar"
 PLAINTEXT = "plaintext"
 _TEXTS = {
     ENVOY: "it runs Envoy",
-    OLDER: "its proxy, agent or server runs a release before 0.7.0",
     NOT_REPORTING: "its proxy is not reporting",
     TCP: "its proxy counts only connections; set Protocol in the destination's service-defaults",
     REMOTE: "it is in another cluster",

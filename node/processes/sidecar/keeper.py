@@ -2,9 +2,6 @@
 
 The original process stays alive if it is the app's parent, or if a shell is waiting for it. It then acts as the
 service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
-
-A running 0.4.0 sidecar imports this module when it reloads, even after pip has replaced its code. So it may import
-only names that 0.4.0 has, and must keep the interface that 0.4.0 uses.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from raftstate.user_errors import UserFacingError
 def reload(pid: int) -> None:
     """Reload the proxy with this process ID, and return once it is replaced. Raises UserFacingError."""
     if not _handles_reload(pid):
-        raise SidecarError(f"process {pid} is starting, or runs an older release that cannot reload: restart it")
+        raise SidecarError(f"process {pid} is starting: try again later")
     result = signal_and_wait(pid, signal.SIGUSR2, READY_TIMEOUT_S)
     if result != SUCCEEDED:
         raise SidecarError(f"reload failed, and process {pid} keeps serving: {result}")

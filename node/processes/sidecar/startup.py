@@ -88,7 +88,7 @@ class RetryingApi(ApiClient):
 
 
 class Startup(Wire, frozen=True):
-    """What the agent knows about a sidecar before it registers. Older agents omit some or all of these fields."""
+    """What the agent knows about a sidecar before it registers."""
 
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""

@@ -272,7 +272,7 @@ class Dependencies(Wire, frozen=True):
     narrow_token: bool = False
     """In transparent mode: the token may read only services that its rules name, so probably not a new one."""
     local_only: bool = False
-    """Whether the sidecar runs an older release, which makes and accepts no calls between clusters."""
+    """Always false. It is a published field of the API."""
     config_errors: tuple[ConfigError, ...] = ()
     default_port: str = ""
     """The name of its app's default port; empty if the app has no named ports."""

@@ -33,7 +33,7 @@ NO_TIMEOUT_S = 1e9
 """A route's timeout that is turned off. It overrides the other timeouts like any value but 0, and never expires."""
 CONNECT_TIMEOUT_S = 5.0
 NO_INSTANCES = "Service.ID is empty"
-"""The filter of a target with a cluster or a port. An older agent ignores both, and must not use any instance."""
+"""The filter of a target with a cluster or a port. A reader that ignores both finds no instance."""
 
 
 class HeaderChange(Wire, frozen=True):

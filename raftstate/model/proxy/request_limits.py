@@ -48,7 +48,7 @@ class RequestLimits(Wire, frozen=True, omit_defaults=True):
     shared: bool = False
     """Whether all instances share one limit. Otherwise each instance has its own."""
     entry: tuple[str, ...] = ()
-    """The entry's kind and name; empty if the agent runs a release before 0.4.0."""
+    """The entry's kind and name."""
 
 
 class Demand(Wire, frozen=True):

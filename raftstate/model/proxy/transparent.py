@@ -183,7 +183,7 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     ports: tuple[str, ...] = ()
     """The names of its ports. Each has an alias, for ``PORT.NAME.virtual``."""
     instance_ports: tuple[DirectInstance, ...] = ()
-    """Like ``instances``, for their other ports. An older proxy would take these for default ports."""
+    """Like ``instances``, for their other ports."""
     routes: tuple[ClusterIpRoute, ...] = ()
     """The ClusterIPs that lead to some of its instances."""
     pods: tuple[PodAddress, ...] = ()

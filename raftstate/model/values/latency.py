@@ -1,7 +1,7 @@
 """Latency histograms, and their percentiles. Pure.
 
-Metrics use the few *coarse* buckets of `LATENCY_BOUNDS_S`, which are all that releases up to 0.6.0 report. A
-`Histogram` divides each of them into *fine* buckets, whose middle is within 7% of every latency in them.
+Metrics use the few *coarse* buckets of `LATENCY_BOUNDS_S`. A `Histogram` divides each of them into *fine*
+buckets, whose middle is within 7% of every latency in them.
 """
 
 from __future__ import annotations
@@ -111,8 +111,8 @@ def summed_latency(histograms: Iterable[Histogram]) -> Histogram:
 def quantile_ms(coarse: Sequence[float], share: float, fine: Histogram = NO_LATENCY) -> float:
     """Return a quantile of a coarse histogram, or 0 if it is empty.
 
-    ``fine`` has some or all of the same calls, and places the quantile within its bucket. If only older releases have
-    reported calls in that bucket, they are assumed to be spread evenly.
+    ``fine`` has some or all of the same calls, and places the quantile within its bucket. If it has no calls in that
+    bucket, they are assumed to be spread evenly.
     """
     position = _position(coarse, share)
     if position is None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -22,7 +21,6 @@ from tests.support.datacenters.peers import grpc_versions, set_entry
 from tests.support.datacenters.replication import lictor
 from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
-from tests.support.nodes import released
 from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.peering import clusters, export, peer
 from tests.support.nodes.small_mesh import poll
@@ -271,55 +269,6 @@ async def test_a_running_sidecar_follows_its_apps_ports(tmp_path: Path) -> None:
         await register_plain(http | {"Port": plain_http})
         await connection.closed()
         assert (await ask(plain_db), await texts(plain_http)) == ("", {"one http"})
-
-
-def start_released_sidecar(stack: AsyncExitStack, cluster: Datacenter, instance: str, log: Path) -> None:
-    flags = "-sidecar-for", instance, "-http-addr", address_of(cluster), "-drain", "0s"
-    command = released.command(released.released(released.V0_4), "-m", "cli", "connect", *flags)
-    process = subprocess.Popen(command, stdout=stack.enter_context(log.open("w")), stderr=subprocess.STDOUT)
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-
-
-async def test_a_sidecar_of_0_4_0_serves_and_calls_only_default_ports(tmp_path: Path) -> None:
-    async with clusters(tmp_path, eu={}) as made, AsyncExitStack() as stack:
-        eu, (mesh_port, bind_port) = made["eu"], free_ports(2)
-        await set_entry(eu, "defaults", "api", Ports=PROTOCOLS)
-        await allow(eu, "web", "api")
-        ports = await start_app(stack, eu, "old")
-        upstream = {"DestinationName": "api", "LocalBindPort": bind_port}
-
-        async def register_old(upstream: dict[str, Any]) -> None:
-            sidecar = {"SidecarService": {"Port": mesh_port, "Proxy": {"Upstreams": [upstream]}}}
-            await eu.put(
-                "/v1/agent/service/register", {"Name": "api", "ID": "old", "Ports": ports, "Connect": sidecar}
-            )
-
-        await register_old(upstream)
-        start_released_sidecar(stack, eu, "old", tmp_path / "old.log")
-        at = (await Workload(stack, eu, "web").start("api,api:grpc,api:db")).runner.ports.upstreams
-        await eventually(partial(texts, at["api"]), equals={"old http parsed"})
-        assert await ask(at["api-db"]) == ""
-        assert "serves only its default port" in await why(eu, "unclear", "db")
-
-        await start_api(stack, eu, "new")
-        await eventually(partial(ask, at["api-db"]), equals="new db")
-        assert {await ask(at["api-db"]) for _ in range(10)} == {"new db"}
-        assert await grpc_versions(at["api-grpc"]) == {b"new grpc"}
-
-        for action, names, expected in (
-            ("allow", ["db"], {"403"}),
-            ("allow", ["http"], {"old http parsed", "new http parsed"}),
-            ("deny", ["http"], {"403"}),
-        ):
-            await allow(eu, "web", "api", Action=action, Ports=names)
-            await eventually(partial(texts, at["api"]), equals=expected)
-
-        await allow(eu, "api", "api")
-        await eventually(partial(texts, bind_port), equals={"old http parsed", "new http parsed"})
-        await register_old(upstream | {"DestinationPort": "db"})
-        await poll(partial(texts, bind_port), lambda seen: not any("http" in text for text in seen))
-        await poll(lambda: eu.get("/v1/mesh/status"), lambda body: "can call the port db" in str(body))
 
 
 @pytest.mark.external

@@ -29,7 +29,7 @@ from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import running
 from tests.support.nodes.peering import clusters, export, peer
-from tests.support.nodes.released import V0_4, command, released
+from tests.support.nodes.released import V0_13, command, released
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import App, naming
@@ -169,7 +169,7 @@ async def test_a_root_is_signed_by_hand(tmp_path: Path, capsys: pytest.CaptureFi
 
 
 class ReleasedWorkload(Workload):
-    """An instance whose sidecar runs 0.4.0, and calls ``envoy``."""
+    """An instance whose sidecar runs the previous release, and calls ``envoy``."""
 
     async def run(self, log: Path) -> ReleasedWorkload:
         self.app = await App(naming(f"{self.service}@dc1")).start()
@@ -180,7 +180,10 @@ class ReleasedWorkload(Workload):
         await self.datacenter.put(
             "/v1/agent/service/register", {"Name": self.service, "Port": self.app.port, "Connect": sidecar}
         )
-        address, tree = self.datacenter.config.node("server-1").http_endpoint, await asyncio.to_thread(released, V0_4)
+        address, tree = (
+            self.datacenter.config.node("server-1").http_endpoint,
+            await asyncio.to_thread(released, V0_13),
+        )
         words = ("-m", "cli", "connect", "proxy", "-sidecar-for", self.service, "-http-addr", address)
         process = running(*command(tree, *words), log=log)
         process.__enter__()

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
-import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -17,10 +15,9 @@ from pathlib import Path
 import pytest
 
 from proxy.redirect.nft import find
-from tests.hosts.cluster import LICTOR, ROOT, host_cluster, wait_until
+from tests.hosts.cluster import LICTOR, host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
 from tests.support.nodes.processes import need
-from tests.support.nodes.released import V0_4, V0_5, released
 
 PYTHON = f"{sys.executable} -S"
 HOST_V6, ALIVE, DEAD, SILENT = "2001:db8::7", "192.0.2.201", "192.0.2.202", "192.0.2.203"
@@ -350,45 +347,6 @@ def test_a_kernel_without_the_log_and_socket_expressions_gets_a_warning(mesh: Ap
     server = mesh.on_host(SERVER, ALIVE, "7005")
     assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7005 30")[1] == "1"
     server.kill()
-
-
-def test_a_sidecar_that_is_reloaded_from_0_5_keeps_its_namespace(mesh: AppsHost) -> None:
-    """Its keeper still runs under the module name of that release."""
-    user = User(mesh.alice.cluster, "server-1", 61015)
-    code = user.home / "code"
-    shutil.copytree(released(V0_5), code)
-    user.environment["PYTHONPATH"] = str(code)
-    user.register("reloaded")
-    sidecar = Sidecar(user, "reloaded", "-transparent", "--", *SHELL).wait_for()
-    sidecar.run("true")  # the app starts after the sidecar is ready, and needs the code for that
-    code.rename(user.home / "replaced")
-    code.symlink_to(ROOT)
-    sidecar.process.send_signal(signal.SIGUSR2)
-    sidecar.wait_for("is the sidecar now")
-    server = mesh.on_host(SERVER, ALIVE, "7015")
-    assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7015 30")[1] == "1"
-    server.kill()
-    entered = user.run(*LICTOR, "exec", "reloaded", "--", "readlink", "/proc/self/ns/net")
-    assert entered.stdout.strip() == sidecar.run("readlink /proc/self/ns/net")[1]
-
-
-def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: AppsHost) -> None:
-    user = User(mesh.alice.cluster, "server-1", 61003)
-    code = user.home / "code"
-    shutil.copytree(released(V0_4), code)
-    user.environment["PYTHONPATH"] = str(code)
-    user.register("older")
-    sidecar = Sidecar(user, "older", "-transparent", "--", *SHELL).wait_for()
-    sidecar.run("true")  # the app starts after the sidecar is ready, and needs the code for that
-    code.rename(user.home / "replaced")
-    code.symlink_to(ROOT)
-    sidecar.process.send_signal(signal.SIGUSR2)
-    sidecar.wait_for("is the sidecar now").wait_for("restart this sidecar")
-    server = mesh.on_host(SERVER, ALIVE, "7006")
-    assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7006 30")[1] == "1"
-    server.kill()
-    error = user.run(*LICTOR, "exec", "older", "--", "true", check=False).stderr
-    assert re.search(rf"0\.4\.0 has started \(pid [\d, ]*\b{sidecar.process.pid}\b", " ".join(error.split()))
 
 
 def test_refusals_and_exec_survive_a_reload(mesh: AppsHost) -> None:

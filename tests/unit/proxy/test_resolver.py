@@ -33,7 +33,7 @@ ALIAS = alias_address(UPSTREAM)
 
 
 async def query_agent(query: bytes, udp: bool) -> DnsMessage:
-    """Answers with an alias, or as an older agent does if the name has the tag ``old``."""
+    """Answers with an alias, or without one if the name has the tag ``old``."""
     reply, is_old = DNSRecord.parse(query).reply(), b"\x03old" in query
     reply.add_answer(RR(reply.q.qname, rdata=A("10.0.0.2" if is_old else ALIAS)))
     return DnsMessage(bytes(reply.pack()), upstreams=None if is_old else (UPSTREAM,))
@@ -97,7 +97,6 @@ async def resolving() -> AsyncIterator[tuple[Resolver, ResolvedNames]]:
         ("api.service.eu.peer.consul", "A", ALIAS),
         ("nearest.query.consul", "A", ALIAS),
         ("old.api.service.consul", "A", "SERVFAIL"),
-        ("old.query.consul", "A", "10.0.0.2"),
         ("secret.service.dc1.dc.consul", "A", "NXDOMAIN"),
         ("v2.secret.service.consul", "A", ALIAS),
         ("api.cname.example", "A", "240.1.2.3"),

@@ -1,7 +1,7 @@
 """Keeps the names of the OpenAPI document's components, after which generators name their types.
 
 A component is named after its class. If two classes share a name, msgspec adds their modules' paths, which change
-whenever a module moves. So give each new class a name of its own, and add a renamed class to `FORMER_NAMES`.
+whenever a module moves. So give each new class a name of its own, and do not rename a class that is published.
 """
 
 from __future__ import annotations
@@ -20,16 +20,6 @@ FIXED_NAMES: dict[type, str] = {
     kubernetes.ServiceSummary: "raftstate.model.rows.kubernetes.ServiceSummary",
 }
 """The released names of the classes that share a name. They stay as they are when a class moves."""
-FORMER_NAMES = {
-    "LeftOut": "Ejection",
-    "OutsideState": "ExternalService",
-    "SidecarState": "ProxyState",
-    "node.http.endpoints.acl.shapes.TokenBody": FIXED_NAMES[shapes.TokenBody],
-    "node.http.endpoints.agent.TokenBody": FIXED_NAMES[agent.TokenBody],
-    "node.http.endpoints.internal.ServiceSummary": FIXED_NAMES[internal.ServiceSummary],
-    "raftstate.model.kubernetes.ServiceSummary": FIXED_NAMES[kubernetes.ServiceSummary],
-}
-"""Each stays in the document as a reference to the current name."""
 
 
 def with_released_names(document: dict[str, Any]) -> dict[str, Any]:
@@ -37,9 +27,6 @@ def with_released_names(document: dict[str, Any]) -> dict[str, Any]:
     names = {f"{kind.__module__}.{kind.__qualname__}": name for kind, name in FIXED_NAMES.items()}
     result: dict[str, Any] = _with_references(document, names)
     schemas = {names.get(name, name): schema for name, schema in result["components"]["schemas"].items()}
-    for former, current in FORMER_NAMES.items():
-        if current in schemas:
-            schemas[former] = {"$ref": REF_PREFIX + current, "deprecated": True}
     result["components"]["schemas"] = dict(sorted(schemas.items()))
     return result
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 from collections.abc import Callable, Sequence
 from typing import Any, cast
@@ -10,21 +9,18 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from node.observability.traffic import older
 from proxy.config.configuration import Configuration
-from proxy.control.older_agents import compatible_counts, compatible_observations, compatible_probes
+from proxy.control.older_agents import compatible_counts
 from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.external import STATES_MAX, ExternalState
-from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
 from raftstate.model.proxy.route_traffic import RouteCounts
-from raftstate.model.proxy.sidecar import ProbeReport, ProbeResult, SidecarAck, Watch
+from raftstate.model.proxy.sidecar import Watch
 from raftstate.model.proxy.traffic import (
     CallerCounts,
     EjectedInstance,
     ObservedRequest,
-    RefusalCause,
     SidecarTraffic,
     Tap,
     TappedCall,
@@ -33,20 +29,7 @@ from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
 from tests.support.nodes.released import (
-    RELEASES,
-    V0_2,
-    V0_3,
-    V0_4,
-    V0_5,
-    V0_6,
-    V0_7,
-    V0_8,
-    V0_9,
-    V0_10,
-    V0_11,
-    V0_12,
     V0_13,
-    Release,
     command,
     released,
 )
@@ -72,6 +55,9 @@ class Counted:
     def status(self) -> ProxyReport:
         return self.report()
 
+    def take_breakdown(self) -> tuple[BreakdownRow, ...]:
+        return ()
+
     def tap(self, taps: Sequence[Tap], take: Callable[[TappedCall], None]) -> None:
         self.taps.append(len(taps))
         self.take = take
@@ -83,28 +69,7 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     reports.watch(Watch(10.0))
     assert reports.report_if_due(100.0) is not None
     reports.reset()
-    assert reports.report_if_due(200.0) is None, "the next agent may be an older one"
-    assert to_json(SidecarAck(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
-
-
-def test_fields_that_older_agents_reject_are_sent_only_on_request() -> None:
-    class Failing(Counted):
-        def traffic(self) -> list[CallerCounts]:
-            text, code = "api-1 responded with 500", "server-error"
-            return [CallerCounts("web", calls=1, errors=1, last_error=7.0, failed_by=text, failure_reason=code)]
-
-    reports = TrafficReports(Failing(), 5.0)
-    reports.watch(Watch(10.0))
-    (counts,) = (plain := reports.report_if_due(10.0) or SidecarTraffic(0.0)).callers
-    assert (counts.errors, counts.failed_by, plain.ejected) == (1, "", ())
-    assert not [name for name in (b"LastError", b"FailedBy", b"LeftOut") if name in to_json(plain)]
-    reports.watch(Watch(10.0, details=True))
-    told = reports.report_if_due(20.0) or SidecarTraffic(0.0)
-    assert (told.callers[0].failed_by, told.ejected) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
-    assert b"FailureReason" not in to_json(plain) + to_json(told)
-    reports.watch(Watch(10.0, details=True, reason_codes=True))
-    assert (reports.report_if_due(30.0) or plain).callers[0].failure_reason == "server-error"
-    assert (reports.report_if_due(30.0) or plain).ejected[0].cause == "unreachable"
+    assert reports.report_if_due(200.0) is None, "the next agent has not asked"
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
@@ -144,7 +109,8 @@ def test_only_changes_are_sent_and_are_resent_until_accepted() -> None:
     reports = TrafficReports(sidecar, 5.0)
     reports.watch(Watch(10.0))
     first = reports.report_if_due(0.0)
-    assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
+    assert first is not None
+    assert (first.since, first.callers) == (5.0, (CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
     assert reports.report_if_due(1.0) == first
     reports.mark_reported(first, 1.0)
     assert reports.report_if_due(5.0) is None
@@ -182,7 +148,8 @@ def test_rejected_calls_from_the_local_app_are_reported_separately() -> None:
     reports = TrafficReports(Caller(web=1), 5.0)
     reports.watch(Watch(10.0))
     first = reports.report_if_due(0.0)
-    assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1),), refused=(own,))
+    assert first is not None
+    assert (first.callers, first.refused) == ((CallerCounts("web", calls=1),), (own,))
     reports.mark_reported(first, 0.0)
     assert reports.report_if_due(10.0) == SidecarTraffic(5.0)
 
@@ -197,10 +164,8 @@ def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first()
             return ProxyReport(external=states)
 
     reports = TrafficReports(Gateway(), 5.0)
-    reports.watch(Watch(10.0, details=True, reason_codes=True))
+    reports.watch(Watch(10.0))
     assert reports.next_ack(0.0, 1).external == (states[700], *states[: STATES_MAX - 1])
-    reports.watch(Watch(10.0, details=True))
-    assert reports.next_ack(0.0, 1).external == states, "an older agent selects taps by these names"
 
 
 def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
@@ -211,9 +176,7 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
             return ProxyReport(routes=routes)
 
     reports = TrafficReports(Gateway(), 5.0)
-    reports.watch(Watch(10.0, details=True))
-    assert b"Routes" not in to_json(reports.report_if_due(0.0)), "older agents reject the field"
-    reports.watch(Watch(10.0, details=True, reason_codes=True))
+    reports.watch(Watch(10.0))
     sent: list[RouteCounts] = []
     for now in (10.0, 20.0, 30.0):
         report = reports.report_if_due(now) or SidecarTraffic(0.0)
@@ -223,9 +186,6 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
     assert sent == list(routes[:0:-1])
 
 
-WATCH_OPTIONS_OF_0_7 = ("details", "reason_codes", "failing_targets", "call_outcomes", "figures")
-
-
 def filled(kind):
     """Return a struct in which no text or number has its default value."""
     values = {str: "x", int: 1, float: 1.0}
@@ -233,25 +193,7 @@ def filled(kind):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("release", "parser", "watch"),
-    [
-        (V0_2, "node.consul_json", Watch(10.0)),
-        (V0_3, "node.input.consul_json", Watch(10.0, details=True)),
-        (V0_4, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True)),
-        (V0_5, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True)),
-        (V0_6, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True, failing_targets=True)),
-        (V0_7, "node.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_8, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_9, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_10, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_11, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_12, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-        (V0_13, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
-    ],
-    ids=[release.commit for release in RELEASES],
-)
-def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str, watch: Watch) -> None:
+def test_the_previous_release_can_parse_a_full_report() -> None:
     class Busy(Counted):
         def report(self) -> ProxyReport:
             return ProxyReport(traffic=(filled(CallerCounts),), ejected=(filled(EjectedInstance),))
@@ -260,72 +202,18 @@ def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str,
             return (BreakdownRow("api", BY_SUBSET, "canary", filled(Outcomes)),)
 
     reports = TrafficReports(Busy(), 5.0)
-    reports.watch(watch)
-    model = "raftstate.model.proxy" if release.level >= V0_8.level else "raftstate.model"
+    reports.watch(Watch(10.0))
     script = (
-        f"import sys, {parser} as parser; from {model}.traffic import SidecarTraffic;"
+        "import sys, node.config.input.consul_json as parser;"
+        "from raftstate.model.proxy.traffic import SidecarTraffic;"
         "parser.loads(sys.stdin.buffer.read(), SidecarTraffic)"
     )
     report = to_json(reports.report_if_due(10.0))
-    done = subprocess.run(command(released(release), "-c", script), input=report, capture_output=True, check=False)
+    done = subprocess.run(command(released(V0_13), "-c", script), input=report, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
 
 
-def test_failing_targets_are_sent_only_to_an_agent_that_accepts_them() -> None:
-    class Unresolved(Counted):
-        def report(self) -> ProxyReport:
-            return ProxyReport(observations=ProxyObservations(failing_targets=(FailureStreak("unknown-name"),)))
-
-    reports = TrafficReports(Unresolved(), 5.0)
-    for is_accepted in (False, True):
-        reports.watch(Watch(10.0, details=True, reason_codes=True, failing_targets=is_accepted))
-        assert (b"FailingTargets" in to_json(reports.report_if_due(10.0))) == is_accepted
-
-
-@pytest.mark.parametrize("is_current", [False, True])
-def test_an_agent_of_release_0_5_gets_none_of_the_newer_fields(is_current: bool) -> None:
-    watch = Watch(1.0, details=True, reason_codes=True, failing_targets=True, call_outcomes=is_current)
-    counts = CallerCounts("web", refusal_cause=RefusalCause(port="admin", kind="deny-permission"))
-    streaks = (
-        FailureStreak("abandoned", port="admin", is_unusual=True, refusal_kind="denied"),
-        FailureStreak("stalled"),
-    )
-    sent = to_json([compatible_counts(counts, watch), compatible_observations(ProxyObservations(streaks), watch)])
-    assert b"abandoned" in sent
-    for word in (b"Port", b"Kind", b"IsUnusual", b"stalled"):
-        assert (word in sent) == is_current
-
-
-@pytest.mark.parametrize("is_current", [False, True])
-def test_an_agent_of_release_0_10_gets_no_peer_cause(is_current: bool) -> None:
-    watch = Watch(1.0, details=True, reason_codes=True, call_outcomes=True, peer_causes=is_current)
-    parts = (
-        compatible_counts(CallerCounts("web", refusal_cause=RefusalCause(peer_cause="injected")), watch),
-        compatible_observations(ProxyObservations((FailureStreak("exhausted", peer_cause="ports"),)), watch),
-        compatible_probes(ProbeReport("1", (ProbeResult("denied", peer_cause="ports"),)), watch),
-    )
-    assert [b"PeerCause" in to_json(part) for part in parts] == [is_current] * 3
-
-
-@pytest.mark.parametrize(
-    ("reason", "today", "earlier"),
-    [
-        ("abandoned", "did not complete its response", "gave no whole answer"),
-        ("connect-failed", "did not accept the connection: refused", "took no connection: refused"),
-        ("grpc-error", "responded with the gRPC status INTERNAL", "answered with the gRPC status INTERNAL"),
-        ("injected-fault", "responded with 503 on purpose", "answered 503 on purpose"),
-        ("invalid-response", "sent an invalid response", "gave no usable answer"),
-        ("no-response", "did not respond in time", "did not answer in time"),
-    ],
-)
-def test_an_agent_of_release_0_3_gets_the_words_that_it_parses(reason: str, today: str, earlier: str) -> None:
-    counts = CallerCounts("web", failed_by=f"api-1 {today}", failure_reason=reason)
-    sent = compatible_counts(counts, Watch(1.0, details=True)).failed_by
-    assert sent == f"api-1 {earlier}"
-    assert older.failure_text(sent) == older.failure_text(counts.failed_by) == counts.failed_by
-
-
-def test_fine_latencies_and_breakdowns_go_only_to_an_agent_that_asks_for_them() -> None:
+def test_fine_latencies_and_breakdowns_are_reported() -> None:
     fine = Histogram.of([1.1])
     rows = tuple(BreakdownRow("api", by, "v2", Outcomes(1)) for by in (BY_SUBSET, BY_INSTANCE))
 
@@ -338,13 +226,12 @@ def test_fine_latencies_and_breakdowns_go_only_to_an_agent_that_asks_for_them() 
 
     def report(**fields: Any) -> SidecarTraffic:
         reports = TrafficReports(cast(Any, Timed()), 5.0)
-        reports.watch(Watch(2.0, details=True, reason_codes=True, call_outcomes=True, **fields))
+        reports.watch(Watch(2.0, **fields))
         return reports.report_if_due(0.0) or SidecarTraffic(0.0)
 
-    assert not re.search(b"FineLatency|Breakdown|Watched", to_json(report()))
-    assert to_json(report(figures=True)).count(b"FineLatency") == 2
-    assert report(figures=True).breakdown == rows[:1]
-    assert report(figures=True, breakdowns=("api",)).breakdown == rows
+    assert to_json(report()).count(b"FineLatency") == 2
+    assert report().breakdown == rows[:1]
+    assert report(breakdowns=("api",)).breakdown == rows
 
 
 def test_release_0_13_gets_no_patterns() -> None:

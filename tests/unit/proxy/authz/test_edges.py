@@ -17,6 +17,7 @@ from proxy.authz.permission import check_permission
 from proxy.authz.reasons import cause_of
 from proxy.authz.request import plain_path_length
 from proxy.message.headers import headers_of
+from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
 from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtLocation, JwtRequirement, NamedLocation, ProviderRef
 from raftstate.model.values.identity import Identity
@@ -65,7 +66,8 @@ def test_only_a_normalized_path_takes_the_fast_path() -> None:
 
 def test_a_gateways_client_address_is_bounded() -> None:
     headers = headers_of([(b"x-forwarded-for", b"forged, " + b"1" * 100)])
-    assert TrustedGateways(None).client_address(WEB, headers) == "1" * 64
+    assert TrustedGateways(CallerTrust((TrustedGateway("web"),))).client_address(WEB, headers) == "1" * 64
+    assert TrustedGateways(None).client_address(WEB, headers) == ""
 
 
 def test_a_key_signs_only_with_its_declared_algorithm() -> None:

@@ -26,8 +26,8 @@ def test_an_instance_intention_restricts_but_never_admits_a_remote_namesake(
     assert decisions == [local, remote]
 
 
-@pytest.mark.parametrize("trust", [None, CallerTrust((TrustedGateway("edge"),))])
-def test_a_peer_cannot_report_a_client_address(trust: CallerTrust | None) -> None:
+def test_a_peer_cannot_report_a_client_address() -> None:
+    trust = CallerTrust((TrustedGateway("edge"),))
     gateways, headers = TrustedGateways(trust), headers_of([(b"x-forwarded-for", b"192.0.2.1")])
     addresses = [gateways.client_address(Identity.named(name), headers) for name in ("edge@dc2", "edge@eu.peer")]
     assert addresses == ["192.0.2.1", ""]

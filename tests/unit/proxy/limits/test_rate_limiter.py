@@ -13,6 +13,7 @@ from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
 from tests.support.http.filter import App, rig
 from tests.unit.proxy.http.h2.support_inbound import setting
 
@@ -120,6 +121,7 @@ async def test_http1_requests_beyond_the_limit_get_a_429() -> None:
         assert len(r.app.seen) == 2
         assert r.stats.requests[("GET", 429, "rate-limited")] == 1
         assert limited == [("web", "0.01 requests a second for each instance, by service-defaults 'api'")]
+        r.http.configure(trust=CallerTrust((TrustedGateway("web"),)))
         again = await r.exchange(b"GET /a HTTP/1.1\r\nHost: db\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n")
         assert b'{"error": "too many requests"}' in again, "clients outside learn no names"
 

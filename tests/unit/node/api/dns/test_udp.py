@@ -22,7 +22,7 @@ async def test_waiting_queries_are_answered_from_their_destination(host: str) ->
         queries = [b"%d" % number for number in range(2 * QUERIES_PER_ITERATION)]
         for query in queries:
             client.send(query)
-            prepare_for_queries(server)  # the first query has reached the socket of an older release
+            prepare_for_queries(server)  # the first query has arrived without these options
         udp = UdpSocket(server, lambda udp, query, sender: udp.reply(query, sender))
         async with asyncio.timeout(PATIENCE_S):
             assert [await loop.sock_recv(client, 10) for _ in queries] == queries

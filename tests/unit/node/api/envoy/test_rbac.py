@@ -187,7 +187,7 @@ def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int) ->
     assert not admit(value, b"evil", value + b"2")
 
 
-def test_an_envoy_with_an_older_bootstrap_accepts_every_permission() -> None:
+def test_an_envoy_with_the_default_limit_accepts_every_permission() -> None:
     """It allows 100 instructions for an expression, counted for UTF-8 up to Envoy 1.39.0."""
     role = HTTPMatch(header=(HeaderMatch("x-role", regex="a"),), path_prefix="/v1")
     found = list(_expressions(list(grant_of((Permission("allow", role),), None).rules)))

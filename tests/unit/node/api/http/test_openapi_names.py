@@ -10,7 +10,7 @@ import pytest
 
 from node.api.http.endpoints import openapi_names
 from node.api.http.endpoints.openapi import describe
-from node.api.http.endpoints.openapi_names import FIXED_NAMES, FORMER_NAMES, REF_PREFIX, with_released_names
+from node.api.http.endpoints.openapi_names import FIXED_NAMES, REF_PREFIX, with_released_names
 from node.api.http.endpoints.table import all_routes
 
 RELEASED = (Path(__file__).parents[4] / "data" / "openapi-components.txt").read_text().split()
@@ -23,8 +23,8 @@ def described() -> dict:
 
 def test_released_names_stay_and_no_new_one_has_a_modules_path(described: dict) -> None:
     names = with_released_names(described)["components"]["schemas"].keys()
-    assert set(RELEASED) - names == set(), "add a renamed class to FORMER_NAMES"
-    assert {name for name in names if "." in name} <= {*FIXED_NAMES.values(), *FORMER_NAMES}, "rename the new class"
+    assert set(RELEASED) - names == set(), "keep the published name"
+    assert {name for name in names if "." in name} <= set(FIXED_NAMES.values()), "rename the new class"
 
 
 def test_a_class_whose_module_has_moved_keeps_its_name(described: dict, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
-from node.errors import NO_LINK
+from node.errors import NO_LINK, NoLink
 from node.observability.diagnosis.clusters import Datacenters
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING
-from node.observability.traffic import older
 from tests.support.diagnosis.evidence import diagnose
 
 LINK = {"Datacenter": "dc2", "State": "up", "Servers": [], "Dialable": True, "InboundOnly": False, "ReturnError": ""}
@@ -77,7 +76,7 @@ def test_two_datacenters_behind_nat_are_a_problem_only_for_replication(primary: 
 
 def test_a_datacenter_that_does_not_know_this_one_is_not_a_network_problem() -> None:
     link: Any = LINK | {"State": "down", "DownForMs": 0, "LastError": f"s1 at 192.0.2.1:8300 {NO_LINK}"}
-    older.complete_link(link)
+    link["LastErrorReason"] = NoLink.link_reason
     federation: Any = {"Datacenter": "dc3", "Links": [link], "JoinError": ""}
     (problem,) = diagnose(datacenters=Datacenters(federation)).problems
     assert "dc2 has not learned of it yet" in problem.remedy

@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from node.backend.protocol.reports import AgentProbeRequest
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Verdict
-from node.observability.traffic import older
 from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.proxy.traffic import PeerCause
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.findings import API, WEB, explain
@@ -63,16 +62,20 @@ def test_one_stopped_member_is_not_an_outage_of_its_service() -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "advice"),
+    ("error", "cause", "advice"),
     [
-        ("no intention matches", "lictor intentions create -port http -datacenter dc2 web far"),
-        ("matched intention: web => far (ID: 1): it allows only port admin", "change the Ports"),
-        ("matched intention: web => far (ID: 1): it denies ports http, admin", "change the Ports"),
+        (
+            "no intention matches",
+            PeerCause.OTHER_DENIAL,
+            "lictor intentions create -port http -datacenter dc2 web far",
+        ),
+        ("matched intention: web => far (ID: 1): it allows only port admin", PeerCause.PORTS, "change the Ports"),
     ],
 )
-def test_the_advice_for_a_port_in_another_datacenter_opens_no_other(error: str, advice: str) -> None:
-    request = AgentProbeRequest("n1", "web", "web-1", (("far", "n2", "far-1"),))
-    (probe,) = older.completed_probes(request, [ProbeResult("denied", error, "10.0.0.2:20000")])
+def test_the_advice_for_a_port_in_another_datacenter_opens_no_other(
+    error: str, cause: PeerCause, advice: str
+) -> None:
+    probe = ProbeResult("denied", error, "10.0.0.2:20000", peer_cause=cause.value)
     far = InstanceStatus("far-1", "n2", cluster="dc2", probe=probe)
     assert advice in explain(Path("web", "far@dc2", callers=(WEB,), callees=(far,), requested_port="http")).remedy
 

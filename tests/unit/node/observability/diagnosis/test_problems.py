@@ -13,6 +13,8 @@ from node.observability.diagnosis.evidence import Decision, Servers
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem
 from raftstate.model.proxy.observations import ABANDONED
 from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, split_flags
+from raftstate.model.proxy.traffic import CONNECT_FAILED, GRPC_ERROR, INJECTED_FAULT, SERVER_ERROR
 from raftstate.model.rows.catalog import (
     CRITICAL,
     NODE_WARNING,
@@ -32,7 +34,9 @@ def test_a_healthy_mesh_has_no_problems() -> None:
 def test_a_stopped_container_is_the_cause_and_a_restart_keeps_the_namespace() -> None:
     def remedy(flags: str, output: str, app_output: str = "") -> str:
         row = sidecar("box", output=output)
-        check = msgspec.structs.replace(row.checks[0], notes=f"Started with {flags}")
+        reason = DownReason.DETACHED if "not attached" in output else DownReason.UNKNOWN
+        facts = SidecarFacts(namespace_flags=split_flags(flags), down_reason=reason)
+        check = msgspec.structs.replace(row.checks[0], definition=facts.to_definition())
         service = msgspec.structs.replace(row.service, id="box-1-sidecar-proxy")
         checks = (msgspec.structs.replace(check, service_id=service.id),)
         (one,) = found(instances=[app("box", output=app_output), InstanceHealth(row.node, service, checks)])
@@ -100,25 +104,28 @@ def test_the_remedy_follows_the_reason_code_and_not_the_text(reason: str, advice
 
 
 def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
-    for how, remedy in (
-        ("answered 503", "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
+    for reason, remedy in (
+        (SERVER_ERROR, "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
         (
-            "answered 503 on purpose, by request-tests",
+            INJECTED_FAULT,
             "to stop the test early: lictor config delete -kind request-tests -name api",
         ),
         (
-            "gave no whole answer",
+            ABANDONED,
             "unless clients disconnected early, the application may be hung, or a firewall may block its port: "
             "check its log and the firewall, or restart it; to watch its calls: lictor tap api",
         ),
-        ("answered with the gRPC status 14", "check the application's log, and watch its calls: lictor tap api"),
+        (GRPC_ERROR, "check the application's log, and watch its calls: lictor tap api"),
         (
-            "took no connection: Connection refused",
+            CONNECT_FAILED,
             "start the application, and check that it listens on the registered port and that no firewall blocks "
             "that port: lictor catalog instances api",
         ),
     ):
-        pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailedBy": f"api-1 {how}", "FailureReason": ""}
+        pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {
+            "FailedBy": "api-1 failed",
+            "FailureReason": reason,
+        }
         (one,) = found([pair])
         assert one.remedy == remedy
     outside = {"Service": "api", "Trouble": "", "CertificateExpires": ""}
@@ -324,6 +331,7 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
     def tested(*copied: MirrorCounts) -> Problem:
         done = {
             "Tested": "all requests are copied to next, by request-tests 'api'",
+            "TestedBy": "api",
             "Copied": [msgspec.to_builtins(one) for one in copied],
         }
         (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("api") | done] * 2))

@@ -6,20 +6,15 @@ import time
 
 import msgspec
 import pytest
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from node.backend.protocol.reports import AgentProbeRequest
 from node.observability.diagnosis import why
 from node.observability.diagnosis.catalog import calls as codes
 from node.observability.diagnosis.path import Path
-from node.observability.traffic import older
 from proxy.clusters.probe import probe_instance
-from proxy.identity import contexts
-from proxy.mux import ALPN_SMALL_WINDOWS, frames
+from proxy.mux import frames
 from raftstate.model.proxy.request_tests import RESET, ConnectionFault, RequestTests
 from raftstate.model.rows.intention import Intention, as_stored
-from raftstate.model.values.clusters import service_key
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.findings import API, WEB
 from tests.support.sidecars.agentless import Mesh, allow, deny
@@ -60,8 +55,6 @@ def pair_finding(refusal, cause):
 
 
 def probe_remedy(probe):
-    request = AgentProbeRequest("n1", "web", "web-1", ((service_key("backend/http", "dc2"), "n2", "backend-1"),))
-    (probe,) = older.completed_probes(request, [probe])
     callee = replace(API, cluster="dc2", service="backend", probe=probe)
     return why.explain(diagnose(), Path("web", "backend@dc2", callers=(WEB,), callees=(callee,))).reason.remedy
 
@@ -88,15 +81,8 @@ async def test_rewording_a_denial_changes_no_finding():
                 assert probe_remedy(replace(probe, text=text)) == probe_remedy(probe)
                 assert pair_finding(replace(counts.refused_by, text=text), counts.refusal_cause) == at_destination
 
-            # A caller of an older release reports only the text.
-            assert caller_finding(replace(streak, refusal_kind=UNSET, peer_cause=UNSET)) == expected
-            assert probe_remedy(replace(probe, peer_cause=UNSET)) == probe_remedy(probe)
 
-
-@pytest.mark.parametrize("is_older_peer", [False, True])
-async def test_an_injected_reset_is_recognized(monkeypatch, is_older_peer):
-    if is_older_peer:
-        monkeypatch.setitem(contexts._CLIENT_ALPN, (True, False), (ALPN_SMALL_WINDOWS,))
+async def test_an_injected_reset_is_recognized():
     async with Mesh() as mesh:
         client, server, _ = await mesh.pair()
         faults = (ConnectionFault(action=RESET),)
@@ -104,10 +90,9 @@ async def test_an_injected_reset_is_recognized(monkeypatch, is_older_peer):
         assert await client.ask() == b""
         (counts,) = client.sidecar.report().traffic
     cause = counts.refusal_cause
-    assert cause.peer_cause == (UNSET if is_older_peer else "injected"), "an older peer would print it"
+    assert cause.peer_cause == "injected"
     assert pair_finding(counts.refused_by, cause)[0] == codes.FAULT_INJECTED.id
-    if not is_older_peer:
-        assert pair_finding(counts.refused_by, replace(cause, detail="not today"))[0] == codes.FAULT_INJECTED.id
+    assert pair_finding(counts.refused_by, replace(cause, detail="not today"))[0] == codes.FAULT_INJECTED.id
 
 
 @pytest.mark.parametrize("text", ["the app sent \0injected", "é" * 2000], ids=["nul", "long"])

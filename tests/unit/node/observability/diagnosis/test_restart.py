@@ -11,7 +11,7 @@ from node.observability.diagnosis.evidence import Decision
 from node.observability.diagnosis.instances import InstanceStatus, instance_status, restart_command
 from node.observability.diagnosis.rules.instances import cannot_call
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts
-from raftstate.model.rows.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
+from raftstate.model.rows.catalog import Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from tests.support.diagnosis.findings import found
 from tests.ui import meshes
 
@@ -19,17 +19,18 @@ WEB = ServiceInstance("n1", "web-1", "web")
 EDGE = ServiceInstance("n1", "edge-2", "edge", kind="api-gateway")
 
 
-def proxy(app: ServiceInstance, id: str = "", notes: str = "", **config: object) -> list[InstanceHealth]:
+def proxy(app: ServiceInstance, id: str = "", is_envoy: bool = False, **config: object) -> list[InstanceHealth]:
     of = ServiceProxy(app.service, app.id, config=config)
     row = ServiceInstance("n1", id or f"{app.id}-sidecar-proxy", "proxy", proxy=of)
-    return [InstanceHealth(Node("n1", address="10.0.0.1"), row, (Check("n1", "stream", notes=notes),))]
+    check = Check("n1", "stream", definition=SidecarFacts(is_envoy).to_definition())
+    return [InstanceHealth(Node("n1", address="10.0.0.1"), row, (check,))]
 
 
 @pytest.mark.parametrize(
     ("app", "proxies", "command"),
     [
         (WEB, proxy(WEB), "lictor connect -sidecar-for web-1"),
-        (WEB, proxy(WEB, notes=ENVOY_NOTE), "lictor connect envoy -proxy-id web-1-sidecar-proxy"),
+        (WEB, proxy(WEB, is_envoy=True), "lictor connect envoy -proxy-id web-1-sidecar-proxy"),
         (WEB, proxy(WEB, "a; b"), "lictor connect envoy -proxy-id 'a; b'"),
         (WEB, [], ""),
         (EDGE, proxy(EDGE, bind_address="10.0.0.1"), "lictor gateway edge -id edge-2 -bind-address 10.0.0.1"),

@@ -433,7 +433,7 @@ def test_an_ejection_is_not_blamed_on_another_host_with_the_same_id(
 
 def test_the_last_error_names_its_host() -> None:
     def report(last_error: float) -> AgentTraffic:
-        row = PairTraffic("web", "api", "http", last_error=last_error, failed_by="api answered 500")
+        row = PairTraffic("web", "api", "http", last_error=last_error, failed_by="api responded with 500")
         return AgentTraffic(pairs=(row,))
 
     (merged,) = traffic_of([("n1", report(1.0)), ("n2", report(3.0)), ("n3", report(2.0))], ())["Pairs"]

@@ -59,13 +59,6 @@ def test_the_metrics_keep_their_buckets_even_at_the_bounds() -> None:
         assert pair("web", [latency_s]).latency.index(1) == bisect_left(LATENCY_BOUNDS_S, latency_s)
 
 
-def test_the_calls_that_an_older_release_reports_still_count() -> None:
-    older = PairTraffic("old", "api", latency=pair("old", [3.0] * 10).latency)
-    (row,) = service_latencies([AgentTraffic((pair("web", [1.1] * 90), older))])
-    assert row["P50Ms"] == pytest.approx(1100, rel=0.07)
-    assert 2500 < row["P99Ms"] <= 5000
-
-
 def test_the_history_is_as_accurate() -> None:
     history = History(NOW)
     history.record(AgentTraffic(), AgentTraffic((pair("web", [1.1]),)), NOW)
@@ -132,7 +125,7 @@ def test_each_kind_of_uncounted_caller_is_named() -> None:
         "10.0.0.9": "plaintext",
         "java": "envoy",
         "native": "no-sidecar",
-        "old": "older",
+        "old": "not-reporting",
         "raw": "tcp",
         "web@dc2": "remote",
     }

@@ -59,12 +59,3 @@ def test_a_key_of_another_user_or_group_is_not_changed(
 def test_the_target_of_a_link_is_not_changed(tmp_path: Path) -> None:
     (tmp_path / "token").symlink_to("shared")
     assert mode_after_start(tmp_path, "shared", 0o660) == 0o660
-
-
-def test_the_generated_file_has_no_key_that_the_previous_release_rejects(tmp_path):
-    agent = agent_of({"dns_config": {"soa": {"min_ttl": 60}, "node_ttl": "5s"}}, dev=True)
-    config = ConsulStart(agent, tmp_path).write(agent)
-    assert config.dns.soa_min_ttl == 60
-    text = (tmp_path / "cluster.toml").read_text()
-    assert "node_ttl" in text
-    assert "soa_min_ttl" not in text

@@ -1,1 +1,0 @@
-"""Only an entry point whose path must not change. The code is in `proxy.transparent`."""
