@@ -63,6 +63,14 @@ class Counted:
         self.take = take
 
 
+def report_of(callers: tuple[CallerCounts, ...] = (), refused: tuple[CallerCounts, ...] = ()) -> SidecarTraffic:
+    """Return the report of a `Counted` with these changes."""
+    state = Counted().report()
+    return SidecarTraffic(
+        5.0, callers, refused=refused, ejected=state.ejected, observations=state.observations, breakdown=()
+    )
+
+
 def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     reports = TrafficReports(Counted(web=1), 5.0)
     assert reports.report_if_due(100.0) is None
@@ -109,13 +117,12 @@ def test_only_changes_are_sent_and_are_resent_until_accepted() -> None:
     reports = TrafficReports(sidecar, 5.0)
     reports.watch(Watch(10.0))
     first = reports.report_if_due(0.0)
-    assert first is not None
-    assert (first.since, first.callers) == (5.0, (CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
+    assert first == report_of((CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
     assert reports.report_if_due(1.0) == first
     reports.mark_reported(first, 1.0)
     assert reports.report_if_due(5.0) is None
     sidecar.calls["web"] = 2
-    assert reports.report_if_due(11.0) == SidecarTraffic(5.0, (CallerCounts("web", calls=2),))
+    assert reports.report_if_due(11.0) == report_of((CallerCounts("web", calls=2),))
     reports.watch(Watch(2.0))
     assert reports.report_if_due(2.0) is not None, "somebody begins to look"
 
@@ -148,10 +155,9 @@ def test_rejected_calls_from_the_local_app_are_reported_separately() -> None:
     reports = TrafficReports(Caller(web=1), 5.0)
     reports.watch(Watch(10.0))
     first = reports.report_if_due(0.0)
-    assert first is not None
-    assert (first.callers, first.refused) == ((CallerCounts("web", calls=1),), (own,))
+    assert first == report_of((CallerCounts("web", calls=1),), refused=(own,))
     reports.mark_reported(first, 0.0)
-    assert reports.report_if_due(10.0) == SidecarTraffic(5.0)
+    assert reports.report_if_due(10.0) == report_of()
 
 
 def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first() -> None:
