@@ -63,5 +63,6 @@ NOTES: tuple[str, ...] = (
     "A search of the history ends after 10 s. YAML aliases and the regular expressions of a filter have limits.",
     "kv import writes up to 64 keys at once, so a refused key also stops the others of its transaction.",
     "kv get and kv delete keep a leading slash if a key is stored only with it. With both keys, kv delete refuses.",
+    "A sidecar or gateway that still runs 0.10.0 or older accepts no more calls once its agent is upgraded.",
     *host_changes.NOTES,
 )
