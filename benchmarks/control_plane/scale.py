@@ -90,9 +90,6 @@ class Agent:
         self.rows: dict[str, int] = {}
         self.tasks: list[asyncio.Task[None]] = []
 
-    def sends_tokens(self) -> bool:
-        return True
-
     def trust(self) -> str:
         return ""
 

@@ -44,7 +44,6 @@ from node.server.backend.writes import ServerWrites
 from node.server.consensus import ServerConsensus
 from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.lock_delays import LockDelayTimers
-from node.server.hosts.agent_reports import TokenRequirement
 from node.server.hosts.host_admission import HostAdmission
 from node.server.lineage.hosts import HostRefusals
 from node.server.lineage.recoveries import Recoveries
@@ -123,7 +122,6 @@ class ServerCore:
 
         self.tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         self.configured_tokens = ConfiguredTokens(self.backend, self.peers, self.tokens)
-        self.tokens_required = TokenRequirement(self.store, self.backend.apply) if config.acl_enabled else None
         self.access = self._make_access()
         """Authorizes the calls of client agents; None if ACLs are disabled."""
 
@@ -282,12 +280,11 @@ class ServerCore:
         return await dial(server_address(address), context, self.config.datacenter, blocked=blocked)
 
     def _make_access(self) -> RpcAuthorizer | None:
-        if self.tokens is None or self.tokens_required is None:
+        if self.tokens is None:
             return None
         return RpcAuthorizer(
             self.tokens,
             LocalRows(self.query_locally, self.store),
-            tokens_required=self.tokens_required.is_required,
             key_list_policy=self.config.acl_key_list_policy,
         )
 

@@ -44,6 +44,11 @@ LEVEL = 10
 
 All features added between two releases share one level, so raise it with the first such feature after a release.
 """
+OLDEST_LEVEL = 9
+"""Nodes that support less are rejected, and a leader raises the cluster to this level before any other write.
+
+So no write declares a level up to this one. The state machine still replays the logs of lower levels.
+"""
 RAFT_PROTOCOLS = tuple(f"lictor-raft/{level + 1}" for level in range(LEVEL, -1, -1))
 """The ALPN protocols that servers offer on Raft links, preferred first.
 

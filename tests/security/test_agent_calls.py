@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,11 @@ import pytest
 
 from node.backend.acl.tokens import using_token
 from node.backend.interface import Backend
-from node.backend.protocol.wire import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
+from node.backend.protocol.wire import APPLY, QUERY, SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Refused
-from node.server.hosts.agent_reports import KEY, LaggingNodes
+from node.server.duties.periodic import TOKENS_REQUIRED_KEY
+from node.server.hosts.agent_reports import LaggingNodes
+from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import KVEntry, Session
@@ -153,7 +154,9 @@ async def test_token_dependent_queries_cannot_be_watched_without_a_token(tmp_pat
         connection = await made.clients["client-1"].link.connection(10)
         for query in ("kv.list", "kv.get", "acl.list"):
             with pytest.raises(Refused, match="Permission denied"):
-                async for _ in connection.stream(SUBSCRIBE, encode(SubscribeRequest(query, {}, token=""))):
+                async for _ in connection.stream(
+                    SUBSCRIBE, encode(SubscribeRequest(query, {}, token="", level=LEVEL))
+                ):
                     pass
 
 
@@ -180,33 +183,25 @@ async def test_servers_reject_a_deleted_token(tmp_path: Path) -> None:
         assert "a" not in leader.replica.machine.store.kv.rows  # type: ignore[attr-defined]
 
 
-@pytest.mark.slow
-async def test_older_agents_work_until_the_last_one_is_upgraded(tmp_path: Path) -> None:
-    """They send neither tokens nor anything that says so: a call lacks the field, a heartbeat is a mere `true`."""
-    async with cluster(tmp_path, servers=3, clients=1, extra=ACL) as made:
+async def test_a_call_without_a_token_field_is_anonymous(tmp_path: Path) -> None:
+    async with cluster(tmp_path, servers=1, clients=1, extra=ACL) as made:
         await _with_nodes(made)
         connection = await made.clients["client-1"].link.connection(10)
-        old_write = encode(("request-1", msgspec.Raw(to_msgpack(c.KVSet("a", b"1"))), False))
-        old_read = encode(("kv.get", {"key": "a"}))
-        for _ in range(20):
-            await connection.call(HEARTBEAT, encode(True), 5)
-            await connection.call(APPLY, old_write, 5)
-            await connection.call(QUERY, old_read, 5)
-            await asyncio.sleep(0.2)
-        leader = await made.leader()
-        assert KEY not in leader.replica.machine.store.kv.rows, "an agent of an older release is there"  # type: ignore[attr-defined]
-        await eventually(lambda: all(server.core.tokens_required.is_required() for server in made.servers.values()))
-        for method, body in ((APPLY, old_write), (QUERY, old_read)):
+        write = encode(("request-1", msgspec.Raw(to_msgpack(c.KVSet("a", b"1"))), False))
+        read = encode(("kv.get", {"key": "a"}))
+        for method, body in ((APPLY, write), (QUERY, read)):
             with pytest.raises(Refused, match="Permission denied"):
                 await connection.call(method, body, 5)
+        store = (await made.leader()).core.store
+        await eventually(lambda: TOKENS_REQUIRED_KEY in store().kv.rows)
 
 
-def test_all_servers_must_report_no_old_agent_for_the_whole_quiet_period() -> None:
+def test_all_servers_must_report_no_lagging_node_for_the_whole_quiet_period() -> None:
     agents = LaggingNodes(10.0)
     servers = ("s1", "s2")
     for now in (0.0, 5.0, 10.0):
         agents.report("s1", [], now)
-        assert not agents.no_lagging_nodes(servers, now), "s2 runs an older release, or is not there"
+        assert not agents.no_lagging_nodes(servers, now), "s2 has not reported"
     for now in (10.0, 14.0, 19.0):
         agents.report("s1", [], now)
         agents.report("s2", ["c1"] if now == 14.0 else [], now)

@@ -15,6 +15,7 @@ from node.backend.protocol.wire import ApplyRequest, OperatorRequest, QueryReque
 from node.backend.rpc.methods import Call
 from node.errors import NodeError, Refused
 from node.security.tls.contexts import Peer
+from raftstate.model.levels import LEVEL
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.wire import to_msgpack
@@ -65,8 +66,8 @@ def written(command: object) -> ApplyRequest:
         ("query", QueryRequest("internal.ca_signing_material", {}, mode="stale")),
         ("query", QueryRequest("internal.ca_signing_material", {}, forwarded=True)),
         ("query", QueryRequest("acl.tokens", {})),
-        ("subscribe", SubscribeRequest("internal.ca_signing_material", {})),
-        ("feed", SubscribeRequest("internal.ca_signing_material", {})),
+        ("subscribe", SubscribeRequest("internal.ca_signing_material", {}, level=LEVEL)),
+        ("feed", SubscribeRequest("internal.ca_signing_material", {}, level=LEVEL)),
         ("operator", OperatorRequest("raft.add_peer", {"id": "mine", "address": "10.0.0.9:8300"})),
     ],
     ids=lambda value: type(value).__name__ if not isinstance(value, str) else value,
@@ -105,7 +106,7 @@ async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_to
         raise Reached(query)
 
     anything = cast(Any, Anything())
-    access = RpcAuthorizer(anything, StoredRows(no_state), tokens_required=lambda: True)
+    access = RpcAuthorizer(anything, StoredRows(no_state))
     rpc = server_rpc(SimpleNamespace(writes=SimpleNamespace()), cast(Any, Handlers()), anything, anything, access)
     body = OperatorRequest(rpc_name, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))

@@ -257,7 +257,7 @@ class Server:
             log.do(command)
         log.do(named_query("q"))
         self.rows = LocalRows(self.query, lambda: log.machine.store)
-        self.access = RpcAuthorizer(Tokens(), self.rows, tokens_required=lambda: True)
+        self.access = RpcAuthorizer(Tokens(), self.rows)
         self.methods = server_rpc(leader(self.access), Behind(), Behind(), Behind(), self.access).methods
 
     async def query(self, name: str, params: dict[str, Any]) -> Any:
@@ -421,7 +421,7 @@ async def test_only_a_real_host_gets_the_certificates_of_its_services_without_a_
 )
 async def test_the_key_list_policy_needs_more_than_read(server: Server, request_with: Any, method: str) -> None:
     strict = Server()
-    access = RpcAuthorizer(Tokens(), strict.rows, tokens_required=lambda: True, key_list_policy=True)
+    access = RpcAuthorizer(Tokens(), strict.rows, key_list_policy=True)
     strict.methods = server_rpc(leader(access), Behind(), Behind(), Behind(), access).methods
     await require_exactly("key:list a/", lambda token: strict.call(method, request_with(token)))
     assert await is_served(lambda token: server.call(method, request_with(token)), only(Grant.of("key:read a/")))

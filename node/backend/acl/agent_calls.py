@@ -67,22 +67,13 @@ class RpcAuthorizer:
         tokens: TokenResolver,
         stored: StoredRows,
         *,
-        tokens_required: Callable[[], bool],
         key_list_policy: bool = False,
     ) -> None:
-        """``tokens_required``: whether to check calls that have no token field, as sent by older agents.
-
-        ``key_list_policy``: see `ClusterConfig.acl_key_list_policy`; it applies whatever the agent's own setting is.
-        """
+        """``key_list_policy``: see `ClusterConfig.acl_key_list_policy`. The agent's own setting does not matter."""
         self._key_list_policy = key_list_policy
         self._tokens = tokens
         self._stored = stored
         self._stored_without_checks = _WithoutChecks(stored)
-        self._required = tokens_required
-
-    def is_checked(self, token: str | None) -> bool:
-        """Whether a call is checked at all."""
-        return token is not None or self._required()
 
     def accessor_of(self, token: str) -> str:
         """Return a token's accessor ID, if this server knows it."""
@@ -104,8 +95,6 @@ class RpcAuthorizer:
         self, node: str, token: str | None, command: Any, principal: Principal | None = None
     ) -> ResultFilter | None:
         """Authorize a command; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
-        if not self.is_checked(token):
-            return None
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
@@ -162,8 +151,6 @@ class RpcAuthorizer:
         self, node: str, token: str | None, name: str, params: Mapping[str, Any], principal: Principal | None = None
     ) -> Authorizer | None:
         """Authorize a query; return the token's rules if they may hide some of its keys. Raises Refused (403)."""
-        if not self.is_checked(token):
-            return None
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))], principal)
         elif name == "kv.several":
@@ -180,9 +167,9 @@ class RpcAuthorizer:
                 await self._require(node, token, [Permission("acl", READ)])
         return None
 
-    def subscribe(self, token: str | None, name: str) -> None:
+    def subscribe(self, name: str) -> None:
         """Authorize a subscription, whose rows are shared by all of the agent's callers. Raises Refused (403)."""
-        if self.is_checked(token) and query_spec(name).per_token:
+        if query_spec(name).per_token:
             raise Refused(
                 f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
             )
@@ -196,8 +183,6 @@ class RpcAuthorizer:
 
     async def operate(self, node: str, token: str | None, need: Need) -> None:
         """Authorize an operator RPC that declares a permission. Raises Refused (403)."""
-        if not self.is_checked(token):
-            return
         if not (need.unless_registered and await self._stored.has_service(node, need.name)):
             await self._require(node, token, [Permission(need.resource, need.access, need.name)])
         if need.also is not None:
@@ -205,8 +190,7 @@ class RpcAuthorizer:
 
     async def snapshot(self, node: str, token: str | None) -> None:
         """Authorize saving or restoring a snapshot. Raises Refused (403)."""
-        if self.is_checked(token):
-            await self._require(node, token, [Permission("acl", WRITE)])
+        await self._require(node, token, [Permission("acl", WRITE)])
 
     async def _require(
         self, node: str, token: str | None, permissions: Iterable[Permission], principal: Principal | None = None

@@ -65,11 +65,6 @@ def finalize_error(blocking: ServerLevels) -> Refused:
     return _blocked("the upgrade cannot be finalized yet", blocking)
 
 
-def older_servers_error(what: str, blocking: ServerLevels) -> Refused:
-    """Return the error for an operation that needs no level, but that an older leader would not complete."""
-    return _blocked(f"{what} is not possible yet", blocking)
-
-
 def held_error(what: str) -> Refused:
     """Return the error for a write that would prevent a rollback."""
     return Refused(

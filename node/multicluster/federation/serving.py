@@ -84,10 +84,7 @@ class RemoteCalls:
         return catalog_reader(request.host_token_id) if request.host_token_id and self._local.shares_acls() else None
 
     async def _authorized_body(self, request: RemoteRequest) -> msgspec.Struct:
-        """Return the request as a client agent would send it.
-
-        A missing token becomes an empty one, because None marks a call from an older agent, which may skip ACLs.
-        """
+        """Return the request as a client agent would send it. A missing token becomes an empty one."""
         match request.method:
             case wire.APPLY:
                 write = decode(request.body, ApplyRequest)

@@ -2,7 +2,7 @@
 
 See `raftstate.model.levels` for what a level is. After an upgrade, the newest level is held back so that the servers
 can be rolled back. The hold is a countdown, not a deadline: neither a wrong clock nor the time spent on the previous
-release can end it.
+release can end it. `OLDEST_LEVEL` is never held back: the leader writes nothing else until the cluster has it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from node.backend.protocol.levels import (
     held_error,
     level_error,
     needed_by_encoded,
-    older_servers_error,
 )
+from node.backend.protocol.old_releases import too_old
 from node.backend.protocol.operator_rpcs import (
     FinalizeResult,
     FinalizeUpgrade,
@@ -43,10 +43,10 @@ from node.server.backend.actions import Actions
 from node.server.backend.peers import PeerConnections
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
-from raftstate.model.levels import LEVEL, RequiredLevel
+from raftstate.model.levels import LEVEL, OLDEST_LEVEL, RequiredLevel
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, KVCas, KVDelete, RecordHost
-from raftstate.state.hosts import RECORDED_LEVEL, unrecorded_hosts
+from raftstate.state.hosts import RECORDED_LEVEL, Hosts, unrecorded_hosts
 from raftstate.state.levels import HOLD_KEY, KEY, level_of, remaining_hold_s, required_level
 from raftstate.state.store import Store
 
@@ -124,6 +124,8 @@ class FeatureLevel:
 
     def rejection_reason(self, server: str, supported: int) -> str:
         """Return why a server that supports only this level may not take part, or ""."""
+        if supported < OLDEST_LEVEL:
+            return too_old(server)
         if supported >= self.current:
             return ""
         return (
@@ -137,7 +139,7 @@ class FeatureLevel:
         A server that does not respond is allowed, because it may be added before it starts. It is checked again when
         it opens a Raft connection.
         """
-        if self.current and server != self._replica.id:
+        if server != self._replica.id:
             supported = await self._query_level(server, address)
             if supported is not None and (reason := self.rejection_reason(server, supported)):
                 raise Refused(reason, reason=LEVEL_UNSUPPORTED, http_status=409)
@@ -186,23 +188,33 @@ class FeatureLevel:
     @property
     def is_raise_due(self) -> bool:
         """Whether a write must wait for `try_raise`, as in a new cluster. Those that raise the level do not."""
-        if self._at_own_level or self._has_tried or _is_raising.get():
+        if self._at_own_level or _is_raising.get():
             return False
-        return self.current < LEVEL and not self._is_held
+        return self.current < OLDEST_LEVEL or self._is_first_try_due
+
+    @property
+    def _is_first_try_due(self) -> bool:
+        return not self._has_tried and self.current < LEVEL and not self._is_held
 
     async def try_raise(self) -> None:
-        """On the leader: raise the level now, instead of at the next check. Concurrent callers share one attempt."""
+        """On the leader: raise the level now, instead of at the next check. Concurrent callers share one attempt.
+
+        Raises NodeError or RaftError if it stays below `OLDEST_LEVEL`, where the waiting write could be misread.
+        """
         async with self._first_try:
-            if self.is_raise_due:
+            if self._is_first_try_due:
                 with suppress(NodeError, RaftError):
                     await self._raise_level()
             self._has_tried = True
+            if self.current < OLDEST_LEVEL:
+                await self._replica.reads.barrier("default")
+                await self._raise_to(OLDEST_LEVEL)
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
         """Raise the level if that is allowed; return the level that this server supports. Raises Refused."""
         if self.current < request.level:
             outdated = _servers_below(await self._raise_level(), request.level)
-            if outdated or (self.current < request.level == LEVEL and self._is_held):
+            if self.current < request.level and (outdated or (request.level == LEVEL and self._is_held)):
                 raise self._rejection(request.by, request.level, outdated)
         return LEVEL
 
@@ -215,11 +227,6 @@ class FeatureLevel:
             raise finalize_error(outdated)
         return {"Changed": True, "FeatureLevel": LEVEL}
 
-    async def require_upgraded_servers(self, what: str, level: int) -> None:
-        """Raise Refused unless all servers are known to support a level, whether or not it is held."""
-        if self.current < level and (outdated := _servers_below(await self._query_levels(), level)):
-            raise older_servers_error(what, outdated)
-
     def _rejection(self, what: str, level: int, outdated: ServerLevels) -> Refused:
         """Return the error for a write that needs a level. A hold outlasts servers that merely do not respond."""
         is_held = level == LEVEL and self._is_held and set(outdated.values()) <= {None}
@@ -231,15 +238,18 @@ class FeatureLevel:
         await self._replica.reads.barrier("default")  # a new leader may not have applied the whole log yet
         highest = LEVEL - 1 if self._is_held and not is_final else LEVEL
         level = min([highest, *(supported or 0 for supported in responses.values())])
-        if RecordHost.since_level <= self.current < RECORDED_LEVEL <= level:
+        await self._raise_to(max(level, OLDEST_LEVEL))
+        return responses
+
+    async def _raise_to(self, level: int) -> None:
+        if Hosts.since_level <= self.current < RECORDED_LEVEL <= level:
             for id, node in unrecorded_hosts(self._store).items():
                 await self._write(RecordHost(id, node, is_server=True))
         while level > self.current:  # a concurrent call may raise it only part of the way
             if await self._replace(KEY, level):
-                log.info("server: raised the cluster to feature level %d, which all servers support", level)
+                log.info("server: raised the cluster to feature level %d", level)
                 break
         self._protect_data()
-        return responses
 
     def _protect_data(self) -> None:
         """A single server has no peers that would reject an older release, so its files must do that."""
@@ -307,7 +317,7 @@ class FeatureLevel:
         return {member.id: supported for member, supported in zip(others, responses, strict=True)}
 
     async def _query_level(self, server: str, address: str) -> int | None:
-        """Return the level that a server supports: 0 for an older release, None if it does not respond."""
+        """Return the level that a server supports: 0 if it predates levels, None if it does not respond."""
         try:
             connection = await self._peers.get(server, address)
             response = await connection.call(

@@ -295,7 +295,7 @@ class OperatorHandlers:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        async for chunk in transfer.download(connection, wire.SNAPSHOT_SAVE, encode(True)):
+        async for chunk in transfer.download(connection, wire.SNAPSHOT_SAVE, encode(wire.SaveRequest())):
             yield chunk
 
     async def snapshot_restore(

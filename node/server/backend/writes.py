@@ -241,7 +241,7 @@ class ServerWrites:
         return step(name, request, remaining_s)
 
     async def _raise_level_before(self, write: Callable[[float], Awaitable[bytes]], remaining_s: float) -> bytes:
-        """A new cluster applies even its first write by the rules of the current level."""
+        """A new cluster, or one with old data, applies even its first write by the rules of a supported level."""
         deadline = self._loop.time() + remaining_s
         await self._level.try_raise()
         return await write(deadline - self._loop.time())

@@ -35,7 +35,7 @@ def _add_periodic_jobs(core: ServerCore) -> None:
     add(ServerJob.SERVER_CONNECTIONS, partial(periodic.keep_peers_connected, core.peers, core.nodes))
     add(ServerJob.GARBAGE_COLLECTION, partial(periodic.collect_garbage, replica))
     add(ServerJob.DELETED_KEYS, partial(periodic.reclaim_deleted_keys, replica))
-    add(ServerJob.CLUSTER_ID, partial(periodic.assign_cluster_id, replica, core.peers))
+    add(ServerJob.CLUSTER_ID, partial(periodic.assign_cluster_id, replica))
     add(ServerJob.RAFT_ADDRESS, partial(periodic.keep_address_current, core.storage.member, replica, core.handlers))
     add(ServerJob.LOCK_DELAYS, core.lock_delays.run)
     add(ServerJob.REQUEST_EXPIRY, partial(expire_requests, replica, core.duties.write))

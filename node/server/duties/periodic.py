@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from node.backend.fairness.scheduler import pause
 from node.backend.protocol.action_rpcs import ActionKind
-from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
+from node.backend.protocol.wire import OperatorRequest
 from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.multicluster.federation.server import Federation
@@ -23,19 +23,20 @@ from node.observability.history.recorder import Recorder
 from node.observability.history.streams import EXPIRED
 from node.security.tls.renewal import CertificateRenewal
 from node.server.backend.actions import Actions
+from node.server.backend.backend import ServerBackend
 from node.server.backend.operator_handlers import OperatorHandlers
 from node.server.backend.peers import PeerConnections
 from node.server.duties.leader_duties import LeaderDuties
-from node.server.hosts.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
+from node.server.hosts.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.hosts.node_certificates import NodeCertificates
-from node.server.membership.bootstrap import GetBootstrapStatus
-from node.server.membership.discovery import QUERY_TIMEOUT_S
 from node.server.membership.known_nodes import KnownNodes
 from node.server.membership.trusted_time import TrustedTime
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
+from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.model.values.times import format_time
 from raftstate.replica.replica import Replica
+from raftstate.state.commands import KVCas
 
 log = logging.getLogger("lictor.server")
 
@@ -45,6 +46,8 @@ LEADER_GC_BLOCKS_MAX = 1_500_000
 """Up to this heap size, a full collection takes much less than an election timeout."""
 CHECK_INTERVAL_S = 1.0
 EXPIRY_INTERVAL_S = 600.0
+TOKENS_REQUIRED_KEY = INTERNAL_PREFIX + "tokens-required"
+"""Without this key, a server of 0.13.0 does not check an agent's call that has no token field."""
 
 
 async def send_heartbeats(record: Callable[[], None], interval_s: float) -> None:
@@ -62,16 +65,17 @@ async def keep_peers_connected(peers: PeerConnections, nodes: KnownNodes) -> Non
 
 
 async def track_rollouts(
-    replica: Replica,
+    backend: ServerBackend,
     duties: LeaderDuties,
     reports: AgentReports,
     certificates: NodeCertificates,
     renewal: CertificateRenewal,
     federation: Federation,
     peering: PeeringService,
-    tokens_required: TokenRequirement | None,
     clock: TrustedTime,
     actions: Actions,
+    *,
+    acl_enabled: bool,
 ) -> None:
     """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
     now = asyncio.get_running_loop().time
@@ -81,13 +85,13 @@ async def track_rollouts(
             await certificates.stored_ca()
             renewal.announce(certificates.trust())
             if duties.leading:
-                servers = [member.id for member in replica.members()]
+                servers = [member.id for member in backend.replica.members()]
                 clusters = [f"datacenter {name}" for name in federation.without_node_ca()]
                 clusters += [f"peer {name}" for name in peering.without_node_ca()]
                 if await certificates.advance_rotation(reports.without_trust, servers, now(), clock, clusters):
                     await actions.record(ActionKind.RETIRE_CA, "the leader dropped the old node CA after a rotation")
-                if tokens_required is not None:
-                    await tokens_required.update(reports.without_tokens, servers, now())
+                if acl_enabled:
+                    await record_token_requirement(backend)
         except (NodeError, RaftError, OSError) as error:
             log.warning("server: %s", error)
 
@@ -141,24 +145,21 @@ async def keep_address_current(node: NodeConfig, replica: Replica, handlers: Ope
             log.debug("server: cannot update the address of %s yet: %s", node.name, error)
 
 
-async def assign_cluster_id(replica: Replica, peers: PeerConnections) -> None:
-    """Assign an ID to a cluster created by 0.1.0, once all its servers are upgraded. Return when it has one.
+async def record_token_requirement(backend: ServerBackend) -> None:
+    """Write `TOKENS_REQUIRED_KEY`, unless the cluster has it. Raises NodeError."""
+    if TOKENS_REQUIRED_KEY not in backend.replica.machine.store.kv.rows:
+        await backend.apply(KVCas(TOKENS_REQUIRED_KEY, b"", 0))
 
-    An older server would drop the ID's entry when it compacts its log.
-    """
+
+async def assign_cluster_id(replica: Replica) -> None:
+    """Assign an ID to a cluster that 0.1.0 has created without one. Return when it has one."""
     while not replica.cluster_id:
         await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
         if replica.cluster_id or not replica.is_leader:  # the ID from the bootstrap may have arrived meanwhile
             continue
         try:
-            for member in replica.members():
-                if member.id != replica.id:
-                    connection = await peers.get(member.id, member.address)
-                    await connection.call(
-                        OPERATOR, encode(OperatorRequest(GetBootstrapStatus.spec.name)), QUERY_TIMEOUT_S
-                    )
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
             log.info("server: assigned the cluster id %s", cluster_id)
-        except (NodeError, RaftError) as error:
-            log.debug("server: the cluster will get its id when all servers run this version: %s", error)
+        except RaftError as error:
+            log.debug("server: the cluster has no id yet: %s", error)

@@ -23,7 +23,6 @@ from node.backend.protocol.operator_rpcs import (
     GetRotationStatus,
     ReplaceLeakedNodeCa,
     RotateNodeCa,
-    RotationResponse,
     SignAgentHttps,
     SignHttps,
 )
@@ -44,7 +43,7 @@ from node.server.hosts.node_certificates import NodeCertificates
 from node.server.hosts.service_tokens import find_service_token
 
 QUIET_TTLS = 3
-"""If no older agent sends a heartbeat for this many ``node_ttl`` periods, all count as upgraded."""
+"""If no node lags behind a change for this many ``node_ttl`` periods, all count as having it."""
 
 
 Connections = Callable[[], Iterable[ServerConnection]]
@@ -111,17 +110,9 @@ def _add_certificates(core: ServerCore, connections: Connections) -> NodeCertifi
     core.handlers.add(SignAgentHttps, https.sign_for_agent)
     core.handlers.add(RotateNodeCa, certificates.rotate)
     core.handlers.add(GetRotationStatus, certificates.status)
-    core.handlers.add(ReplaceLeakedNodeCa, partial(_replace_leaked_node_ca, core, certificates))
+    core.handlers.add(ReplaceLeakedNodeCa, certificates.rotate)
     core.handlers.on_restored = certificates.repeat_rotation
     return certificates
-
-
-async def _replace_leaked_node_ca(
-    core: ServerCore, certificates: NodeCertificates, request: ReplaceLeakedNodeCa
-) -> RotationResponse:
-    """A leader of 0.6.0 would forget the leak, and keep trusting the CA."""
-    await core.level.require_upgraded_servers("replacing a leaked node CA", level=5)
-    return await certificates.rotate(request)
 
 
 def _add_own_renewal(

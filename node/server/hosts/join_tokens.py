@@ -28,15 +28,13 @@ from node.errors import BadRequest, Refused
 from node.host.host_tokens import DNS, MANAGEMENT, file_name_problem, service_token
 from node.security.tls.join_tokens import SECRET_BYTES, JoinToken, stored_token
 from node.server.backend.token_secrets import TokenSecrets
-from node.server.hosts.agent_reports import KEY as TOKENS_REQUIRED
 from node.server.membership.known_nodes import KnownNodes
 from raftstate.model.reason_codes import NOT_ADMITTED
 from raftstate.model.rows.acl import MANAGEMENT_ID, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.rows.cluster_keys import join_token_secret_name
 from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for, token_description
 from raftstate.state import hosts
-from raftstate.state.commands import AddJoinToken, AdmitHost, DeleteJoinToken, KVCas
-from raftstate.state.levels import level_of
+from raftstate.state.commands import AddJoinToken, AdmitHost, DeleteJoinToken
 from raftstate.state.table import in_order
 
 TTL_S_MAX = 100 * YEAR_S
@@ -69,7 +67,6 @@ class JoinTokens:
         if problem := _request_problem(request):
             raise BadRequest(problem)
         await self._barrier()
-        await self._require_acl_tokens()
         row = self._nodes.store.of(hosts.JoinTokens).rows.get(request.name)
         if row is None or not request.request_id or row.request_id != request.request_id:
             now_s = time.time()
@@ -91,12 +88,6 @@ class JoinTokens:
             (await self._apply(AddJoinToken(row, int(self._trusted_time().timestamp())))).unwrap()
         token = replace(self._token(row), servers=self._nodes.server_addresses())
         return {**_info(row), "Token": token.text()}
-
-    async def _require_acl_tokens(self) -> None:
-        """In a new cluster, end the grace period of `TokenRequirement` before a host can use it."""
-        is_new = all(map(self._nodes.is_server, self._nodes.agents()))
-        if self._config.acl_enabled and is_new and TOKENS_REQUIRED not in self._nodes.store.kv.rows:
-            await self._apply(KVCas(TOKENS_REQUIRED, b"", 0))
 
     async def list_all(self, request: ListJoinTokens) -> list[JoinTokenInfo]:
         """Return all tokens by name."""
@@ -137,8 +128,7 @@ class JoinTokens:
     async def admit(self, token: JoinToken, node: str, host_id: str) -> dict[str, str]:
         """Record a host that has proven its token; return the secrets of its ACL tokens. Raises Refused."""
         if not token.id:
-            if level_of(self._nodes.store) >= AdmitHost.since_level:
-                (await self._apply(AdmitHost(host_id, node))).unwrap()
+            (await self._apply(AdmitHost(host_id, node))).unwrap()
             return {}
         row = self._usable(token.id)
         if not node.startswith(row.node_prefix):

@@ -10,6 +10,7 @@ import pytest
 from node.backend.protocol import wire
 from node.errors import NoPath, Stopped
 from node.server.membership.forced_recovery import force_members, parse_peers
+from raftstate.model.levels import LEVEL
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import cluster
@@ -41,7 +42,7 @@ async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
         try:
             await loading.wait()
             connection = await client.link.connection(30)
-            request = wire.encode(wire.SubscribeRequest("kv.list", {"prefix": ""}))
+            request = wire.encode(wire.SubscribeRequest("kv.list", {"prefix": ""}, level=LEVEL))
             with pytest.raises(Stopped):
                 await first(connection.stream(wire.SUBSCRIBE, request))
             event = asyncio.create_task(first(client.backend.subscribe("kv.list", {"prefix": ""})))

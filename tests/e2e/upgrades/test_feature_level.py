@@ -10,7 +10,7 @@ import pytest
 
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import FinalizeUpgrade
-from node.errors import Refused, Unsupported
+from node.errors import Refused
 from node.server.backend.feature_level import HOLD_S, FeatureLevel
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
@@ -25,12 +25,12 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def made_up_field() -> Iterator[None]:
-    with new_field():
+    with new_field(LEVEL):
         yield
 
 
 class Older:
-    """Servers that do not know the question, by name."""
+    """Servers that support only the previous level, by name."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
         self.names = set(names)
@@ -38,7 +38,7 @@ class Older:
 
         async def answer(level: FeatureLevel, params: dict[str, Any]) -> int:
             if level._replica.id in self.names:
-                raise Unsupported("unknown operator verb 'level.known'")
+                return LEVEL - 1
             return await known(level, params)
 
         monkeypatch.setattr(FeatureLevel, "supported_level", answer)
@@ -87,7 +87,7 @@ async def test_new_level_writes_wait_for_the_last_server_and_name_it(
             ):
                 await backend.apply(new)
             (await backend.apply(c.KVSet("old", b"1"))).unwrap()
-        assert {server.level.current for server in running.servers.values()} == {0}
+        assert {server.level.current for server in running.servers.values()} == {LEVEL - 1}
         older.names.clear()
         (await nodes[-1].backend.apply(new)).unwrap()
         await raised(running)
@@ -145,7 +145,6 @@ async def test_an_older_server_prevents_finalizing_and_restarts_the_hold(
             await call_operator(leader.backend, FinalizeUpgrade())
         await eventually(lambda: remaining_hold_s(leader.nodes.store) is None)
         older.names.clear()
-        (await leader.backend.apply(c.KVSet("new", b"", flags=7))).unwrap()  # older levels are not held
         await eventually(lambda: remaining_hold_s(leader.nodes.store) == HOLD_S)
         with pytest.raises(Refused, match=r"^this backup cannot be stored yet, .*lictor upgrade -finalize"):
             await leader.backend.snapshot_restore(LocalBackend().snapshot_save(), foreign=True)

@@ -32,9 +32,6 @@ class Link:
         self.changed = asyncio.Event()
         self.reads: list[QueryRequest] = []
 
-    def sends_tokens(self) -> bool:
-        return True
-
     def last_contact_ms(self) -> int:
         return 0 if self.server else 9000
 

@@ -27,7 +27,7 @@ from raftstate.model.rows.catalog import ServiceInstance
 
 def link_owner() -> Mock:
     """Return the owner of a `ServerLink` that has nothing to report."""
-    return Mock(sends_tokens=lambda: True, trust=lambda: "", lockout=lambda: "")
+    return Mock(trust=lambda: "", lockout=lambda: "")
 
 
 def rpc_backend(link: Any, on_exhausted: Callable[[str], None] = lambda problem: None) -> RpcBackend:

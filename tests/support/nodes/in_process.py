@@ -38,7 +38,7 @@ async def running_node(config: ClusterConfig, name: str) -> AsyncIterator[NodePr
 def client_node(config: ClusterConfig, node: NodeConfig) -> ClientNode:
     """Return a client without tokens, whose events go nowhere. It is not started yet."""
     events = ClientEvents(*(lambda *arguments: None for _ in ClientEvents.__struct_fields__))
-    return ClientNode(config, node, None, events)
+    return ClientNode(config, node, events)
 
 
 async def start_member(config: ClusterConfig, name: str) -> ServerNode | ClientNode:

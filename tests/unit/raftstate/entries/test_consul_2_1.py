@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import pytest
 
 from raftstate.entries.checks import check_entry, check_new_entry
-from raftstate.entries.kinds.api_gateway import GatewayEntry
 from raftstate.entries.schema import BadEntry
 from raftstate.entries.upstream_limits import gateway_limits, limits_by_service
 from raftstate.model.values.input_warnings import WarningsTo
-from raftstate.state import commands as c
-from raftstate.state.older_agents import substitute
-from tests.support.state.log import Log
 
 OWN = {"Name": "own", "Port": 1, "TLS": {"Certificates": [{"Name": "site"}], "MinVersion": "TLSv1_2"}}
 RELAYED = {"Name": "relayed", "Port": 2, "Protocol": "tcp", "TLS": {"Mode": "passthrough"}}
@@ -39,18 +34,6 @@ PLAIN = {"Name": "plain", "Port": 3}
 def test_invalid_settings_are_named(kind: str, entry: dict[str, Any], message: str) -> None:
     with pytest.raises(BadEntry, match=message):
         check_new_entry(kind, "mesh", entry)
-
-
-def test_an_older_agent_gets_the_listeners_with_the_tls_that_they_inherit() -> None:
-    entry = {"TLS": {"Enabled": True, "TLSMinVersion": "TLSv1_3"}, "Listeners": [OWN, RELAYED, PLAIN]}
-    log = Log()
-    log.do(c.SetConfigEntry("api-gateway", "edge", check_new_entry("api-gateway", "edge", entry)))
-    params = {"kind": "api-gateway", "name": "edge"}
-    own, relayed, plain = msgspec.convert(
-        log.ask(substitute("config.get", params), **params).value, GatewayEntry
-    ).listeners
-    assert [item.serves_mesh_certificate for item in (own, relayed, plain)] == [False, False, True]
-    assert [item.tls and item.tls.min_version for item in (own, relayed, plain)] == ["TLSv1_2", "", "TLSv1_3"]
 
 
 def test_what_older_releases_stored_unchecked_stays_valid() -> None:

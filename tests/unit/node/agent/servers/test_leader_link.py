@@ -53,7 +53,6 @@ class Scene:
     """An agent's link to `OWN`, and servers that record the calls that they get."""
 
     level = LEVEL
-    sends_tokens = staticmethod(lambda: True)
 
     def __init__(self) -> None:
         self.tasks = Tasks("test")

@@ -39,7 +39,6 @@ class Link:
     server = "server-1"
     level = LEVEL
     leader = SimpleNamespace(connection_for_call=lambda: None)
-    sends_tokens = staticmethod(lambda: True)
 
     def __init__(self, *script: NodeError) -> None:
         self.script = list(script)

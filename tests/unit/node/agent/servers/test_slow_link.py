@@ -29,6 +29,8 @@ class LinkWithoutHeartbeats(ServerLink):
 
     async def _heartbeat_loop(self, connection) -> None: ...
 
+    async def _reject_old_server(self, connection) -> None: ...
+
 
 @asynccontextmanager
 async def connected(directory: Path, methods: Methods, *, old_server: bool = False):
@@ -138,6 +140,7 @@ async def test_a_busy_server_is_not_mistaken_for_one_that_rejects_the_agent(
         link = ServerLink(
             servers, lambda: client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness(), link_owner()
         )
+        link._may_have_old_servers = False
         link.start()
         try:
             await eventually(lambda: attempts > server_link.REJECTIONS_BEFORE_WARNING)

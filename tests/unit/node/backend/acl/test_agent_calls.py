@@ -37,7 +37,7 @@ async def register(service: ServiceInstance, *, stored: ServiceInstance) -> None
     log.do(RegisterService(stored))
     tokens = AsyncMock(resolve=AsyncMock(return_value=Principal("accessor", DENY_ALL)))
     rows = LocalRows(AsyncMock(), lambda: log.machine.store)
-    await RpcAuthorizer(tokens, rows, tokens_required=lambda: True).write("n1", "", RegisterService(service))
+    await RpcAuthorizer(tokens, rows).write("n1", "", RegisterService(service))
 
 
 def lacking(name: str) -> pytest.RaisesExc[Refused]:

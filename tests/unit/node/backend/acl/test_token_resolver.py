@@ -200,7 +200,7 @@ async def test_a_compilation_starts_ahead_of_the_queue_and_is_charged_to_its_cal
 
 async def test_a_call_is_charged_to_its_token_while_that_is_being_compiled():
     tokens = TokenResolver(ChangingBackend())
-    access = RpcAuthorizer(tokens, StoredRows(None), tokens_required=lambda: True)
+    access = RpcAuthorizer(tokens, StoredRows(None))
     assert access.accessor_of("secret") == "accessor"
     await tokens.resolve("secret")
 

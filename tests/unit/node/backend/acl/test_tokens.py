@@ -138,9 +138,9 @@ def test_agent_tokens_fall_back_to_the_default_and_replace_the_hashes_of_older_r
     file = tmp_path / "tokens.json"
     file.write_text(json.dumps({"default": "old-hash"}))
     own = AgentTokens(file)
-    assert (own.has_all_secrets, own.secret_for("dns"), own.hash_for("dns")) == (False, "", "old-hash")
+    assert (bool(own.without_secret()), own.secret_for("dns"), own.hash_for("dns")) == (True, "", "old-hash")
     own.set("default", "new")
-    assert (own.has_all_secrets, own.secret_for("dns"), own.replication_secret()) == (True, "new", "")
+    assert (own.without_secret(), own.secret_for("dns"), own.replication_secret()) == ([], "new", "")
     own.set("dns", "lookups")
     own.set("default", "")
     assert AgentTokens(file).in_use() == {"dns": hash_secret("lookups")}

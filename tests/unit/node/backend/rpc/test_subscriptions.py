@@ -54,9 +54,6 @@ class Agent:
     async def connection(self, timeout_s: float) -> ClientConnection:
         return self.link
 
-    def sends_tokens(self) -> bool:
-        return True
-
     def upstreams(self, count: int, prefix: str = "s") -> list[Any]:
         return [self.views.acquire("health.connect", {"service": f"{prefix}{n}"}) for n in range(count)]
 

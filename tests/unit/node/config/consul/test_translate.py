@@ -272,7 +272,7 @@ def test_full_host_names_are_node_names(name: str) -> None:
     agent = agent_of({"node_name": name}, dev=True)
     assert loaded(agent).node(name).is_server
     joined = parse_config(
-        join_settings(loaded(agent), 2, [Member(name, "10.0.0.1:8300")], is_server=True), Path("/srv/cluster.toml")
+        join_settings(loaded(agent), [Member(name, "10.0.0.1:8300")], is_server=True), Path("/srv/cluster.toml")
     )
     assert list(joined.nodes) == [name]
 
@@ -300,8 +300,8 @@ def test_a_secondary_is_warned_about_its_initial_entries(key: str) -> None:
     assert (loaded(primary).primary_datacenter, loaded(secondary).primary_datacenter) == ("dc1", "dc1")
     assert not primary.warnings
     assert any("unless this datacenter is promoted" in text for text in secondary.warnings)
-    assert "primary_datacenter" not in join_settings(loaded(secondary), 2, (), is_server=False)
-    assert "primary_datacenter" in join_settings(loaded(secondary), 2, (), is_server=True)
+    assert "primary_datacenter" not in join_settings(loaded(secondary), (), is_server=False)
+    assert "primary_datacenter" in join_settings(loaded(secondary), (), is_server=True)
 
 
 @pytest.mark.parametrize("name", ["ca", "a/b", "..", "a b", "-a", "a" * 201])

@@ -42,10 +42,9 @@ def test_what_cannot_be_honored_is_reported_and_is_no_error() -> None:
     assert (settings.enabled, ["audit.enabled"] in agent.notes.values()) == (False, True)
 
 
-def test_a_joining_server_inherits_it_unless_its_release_would_reject_the_key() -> None:
+def test_a_joining_server_inherits_it() -> None:
     config = parse_config('[audit_log]\nenabled = true\n[nodes.s1]\nrole = "server"', Path("/srv/cluster.toml"))
     inherited = [
-        tomllib.loads(join_settings(config, level, (), is_server=is_server)).get("audit_log")
-        for level, is_server in ((3, True), (2, True), (3, False))
+        tomllib.loads(join_settings(config, (), is_server=is_server)).get("audit_log") for is_server in (True, False)
     ]
-    assert inherited == [{"enabled": True}, None, None]
+    assert inherited == [{"enabled": True}, None]

@@ -126,9 +126,7 @@ async def test_sync_writes_only_plain_rows_of_its_cluster(tmp_path: Path, monkey
             return (await node.backend.query(name, params)).value
 
         # Nor does an agent get the certificates of the synced instances, by having or taking their node.
-        server = RpcAuthorizer(
-            TokenResolver(node.backend, default_allow=False), StoredRows(query), tokens_required=lambda: True
-        )
+        server = RpcAuthorizer(TokenResolver(node.backend, default_allow=False), StoredRows(query))
         with pytest.raises(Refused, match="service:write"):
             await server.sign("k8s-sync-prod", sync, "db", "db")
         with pytest.raises(Refused, match="acl:write"):

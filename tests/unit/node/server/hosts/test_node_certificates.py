@@ -26,8 +26,9 @@ from node.server.hosts.agent_reports import LaggingNodes
 from node.server.hosts.join_tokens import JoinTokens
 from node.server.hosts.node_certificates import NodeCertificates
 from raftstate.clock import utc_now
+from raftstate.model.levels import LEVEL, OLDEST_LEVEL
 from raftstate.model.rows.kv import KVEntry
-from raftstate.state.commands import KVCas
+from raftstate.state.commands import AdmitHost, KVCas
 from raftstate.state.machine import StateMachine
 
 CLUSTER_KEY = bytes(32)
@@ -44,8 +45,9 @@ class Log:
             kv=SimpleNamespace(rows=self.rows), of=StateMachine().store.of, kv_changed_at=lambda key: 0
         )
 
-    async def apply(self, command: KVCas) -> Applied:
-        self.rows[command.key] = KVEntry(0, command.key, 0, command.value, create_index=1, modify_index=1)
+    async def apply(self, command: KVCas | AdmitHost) -> Applied:
+        if isinstance(command, KVCas):
+            self.rows[command.key] = KVEntry(0, command.key, 0, command.value, create_index=1, modify_index=1)
         return Applied(1, True)
 
 
@@ -77,9 +79,18 @@ async def test_a_host_joins_as_soon_as_the_first_server_has_started(tmp_path: Pa
     create_node_ca(tmp_path)
     token = create_token(CLUSTER_KEY, "client", int(time.time()) + 60)
     _, csr = create_csr("c")
-    request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr))
+    request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr), LEVEL)
     reply = await certificates(tmp_path).join(Call(Peer("c", "", ""), encode(request), math.inf))
     assert "BEGIN CERTIFICATE" in decode(reply, JoinReply).certificate
+
+
+async def test_a_host_of_a_rejected_release_cannot_join(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    token = create_token(CLUSTER_KEY, "client", int(time.time()) + 60)
+    _, csr = create_csr("c")
+    request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr), OLDEST_LEVEL - 1)
+    with pytest.raises(Refused, match=r"^c runs Lictor 0\.10\.0 or older"):
+        await certificates(tmp_path).join(Call(Peer("c", "", ""), encode(request), math.inf))
 
 
 async def test_without_the_key_of_the_node_ca_the_refusal_says_where_to_copy_it(tmp_path: Path) -> None:

@@ -40,9 +40,7 @@ async def test_servers_require_it_from_agents_that_do_not_have_the_setting(tmp_p
             return (await node.backend.query(name, params)).value
 
         token = await token_with(node.backend, RULES)
-        server = RpcAuthorizer(
-            TokenResolver(node.backend), StoredRows(run_query), tokens_required=lambda: True, key_list_policy=True
-        )
+        server = RpcAuthorizer(TokenResolver(node.backend), StoredRows(run_query), key_list_policy=True)
         await server.read("n2", token, "kv.keys", {"prefix": "app/"})
         with pytest.raises(Refused, match="'key:list'"):
             await server.read("n2", token, "kv.list", {"prefix": "db/"})

@@ -58,7 +58,7 @@ async def api(directory: Path, *, leader_allows: bool | None) -> AsyncIterator[h
             return (await read(name, params)).value
 
         tokens = TokenResolver(backend, default_allow=bool(leader_allows))
-        leader = RpcAuthorizer(tokens, LocalRows(run_query, lambda: backend.machine.store), tokens_required=bool)
+        leader = RpcAuthorizer(tokens, LocalRows(run_query, lambda: backend.machine.store))
 
         async def apply_if_permitted(command: c.Command, rules: bytes, request_id: str | None) -> Applied | None:
             try:
