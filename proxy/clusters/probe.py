@@ -21,7 +21,7 @@ from proxy.clusters.gateway_dialer import ATTEMPTS_MAX, Via, explain_alert, no_g
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
 from proxy.identity.peer import Revoked, check_expected
-from proxy.mux import ALPN_VERSIONS, frames
+from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
 from proxy.net.adoption import adopt_streams
 from proxy.net.descriptors import RESOURCE_ERRORS
@@ -154,9 +154,9 @@ async def _probe(
         check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id, callee.cluster)
         if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
             return ProbeResult("revoked", reason)
-        if handshake.alpn not in ALPN_VERSIONS and callee.port_name:
+        if handshake.alpn != ALPN and callee.port_name:
             return ProbeResult("wrong-service", f"it {ONLY_DEFAULT_PORT}")
-        if handshake.alpn not in ALPN_VERSIONS:
+        if handshake.alpn != ALPN:
             return ProbeResult("", "it is not a Lictor sidecar, so only a real call shows whether it accepts one")
         reference = port_reference(callee.service, callee.port_name or "")
         writer.write(frames.frame(frames.OPEN, 1, probe_name(reference).encode()))

@@ -27,7 +27,7 @@ from proxy.identity.peer import Revoked, TrustBundle, Validity, check_peer, chec
 from proxy.identity.renewal import Prover, proven_identity
 from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
-from proxy.mux import ALPN_CAUSES, ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_VERSIONS
+from proxy.mux import ALPN
 from proxy.net.memory_file import memory_file
 from proxy.net.peer_chains import sent_chain
 from raftstate.model.rows.certificates import Leaf
@@ -37,8 +37,8 @@ from raftstate.model.values.ecdh_curves import DEFAULT_CURVES, EcdhCurves
 from raftstate.model.values.identity import Identity
 
 _CLIENT_ALPN: Final = {
-    (True, False): ALPN_VERSIONS,
-    (True, True): (*ALPN_VERSIONS, "h2"),
+    (True, False): (ALPN,),
+    (True, True): (ALPN, "h2"),
     (False, False): (),
     (False, True): ("h2",),
 }
@@ -73,8 +73,7 @@ class TlsMaterial(NamedTuple):
 
     def renewal_proof(self, handshake: HandshakeResult) -> bytes:
         """Return the proof of our certificate for a session; empty if its peer needs or understands none."""
-        is_understood = handshake.alpn in (ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_CAUSES)
-        if not is_understood or handshake.own_der == self.prover.chain_der[0]:
+        if handshake.alpn != ALPN or handshake.own_der == self.prover.chain_der[0]:
             return b""
         return self.prover.prove(handshake.own_der, handshake.chain_der[0])
 
@@ -156,12 +155,10 @@ def build_material(
     roots_pem = (*roots_pem, *domains.linked_roots)
     try:
         server = ServerContext(
-            partial(_server_context, leaf, roots_pem, (*ALPN_VERSIONS, "http/1.1"), accepts_tls_1_2, curves.incoming)
+            partial(_server_context, leaf, roots_pem, (ALPN, "http/1.1"), accepts_tls_1_2, curves.incoming)
         )
         server_http2 = ServerContext(
-            partial(
-                _server_context, leaf, roots_pem, (*ALPN_VERSIONS, "h2", "http/1.1"), accepts_tls_1_2, curves.incoming
-            )
+            partial(_server_context, leaf, roots_pem, (ALPN, "h2", "http/1.1"), accepts_tls_1_2, curves.incoming)
         )
         with memory_file(_pem(leaf)) as path:
             clients = {

@@ -27,7 +27,7 @@ from proxy.identity.contexts import HandshakeResult, explain_handshake_failure, 
 from proxy.listeners.intercepted import original_destination
 from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
-from proxy.mux import ALPN_VERSIONS, frames
+from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.session import MuxSession
 from proxy.net.memory_budget import MemoryBudget
@@ -164,7 +164,7 @@ class MeshListener:
         self._metrics.count(
             "lictor_handshakes_total", direction="inbound", resumed="yes" if handshake.resumed else "no"
         )
-        if handshake.alpn in ALPN_VERSIONS:
+        if handshake.alpn == ALPN:
             self._start_session(caller, handshake, address)
         elif not caller.lost:
             self.callers[caller] = handshake
@@ -196,7 +196,6 @@ class MeshListener:
             memory=self._memory,
             poller=self._poller,
             certificate_sha256=handshake.sha256,
-            alpn=handshake.alpn,
         )
         self.sessions[session] = handshake
         caller.hand_over_to(session)

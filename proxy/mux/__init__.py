@@ -1,4 +1,4 @@
-"""Many app connections as streams over one TLS session between two Lictor sidecars (ALPN ``lictor-mux/1``).
+"""Many app connections as streams over one TLS session between two Lictor sidecars (ALPN ``lictor-mux/5``).
 
 frame    the unit on the wire: an 8-byte header and a payload (:mod:`proxy.mux.frames`)
 stream   one app connection: opened by the dialing side, accepted or refused by the other, half-closed by each side
@@ -12,14 +12,5 @@ The framing follows the published yamux specification in spirit (stream windows,
 adds accept and refuse, so that a stream that was not admitted can be tried on another instance.
 """
 
-ALPN = "lictor-mux/1"
-ALPN_DIALED = "lictor-mux/2"
-"""The same protocol, except that OPEN may also carry the host and port that the app dialed."""
-ALPN_RENEWAL = "lictor-mux/3"
-"""Version 2, and the RENEWAL frame."""
-ALPN_SMALL_WINDOWS = "lictor-mux/4"
-"""Version 3, but streams begin with the smallest window, so that all further credit is counted when it is granted."""
-ALPN_CAUSES = "lictor-mux/5"
-"""Version 4, and REFUSE and RESET may also carry a cause for the diagnosis."""
-ALPN_VERSIONS = (ALPN_CAUSES, ALPN_SMALL_WINDOWS, ALPN_RENEWAL, ALPN_DIALED, ALPN)
-"""In order of preference."""
+ALPN = "lictor-mux/5"
+"""A peer that does not offer it gets one plain mTLS connection for each call, as Envoy does."""

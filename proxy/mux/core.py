@@ -16,11 +16,11 @@ from typing import Any, Final, Protocol
 
 from proxy.errors import MuxError, StreamClosed, StreamRefused, Truncated
 from proxy.mux import frames
-from proxy.mux.flow import BASE_WINDOW_BYTES, GrowthBudget, ReceiveWindow, SendCredit
+from proxy.mux.flow import GrowthBudget, ReceiveWindow, SendCredit
 from proxy.net.channel import NO_PEER as NO_PEER
 from proxy.net.channel import Channel, Data, Discard
 from proxy.net.closing import STALL_S, Closings
-from proxy.net.memory_budget import BUFFERS_FULL, MemoryBudget
+from proxy.net.memory_budget import BUFFERS_FULL, MIN_WINDOW_BYTES, MemoryBudget
 from proxy.net.protocol import ChannelProtocol
 
 MAX_STREAMS: Final = 4096
@@ -95,8 +95,8 @@ class MuxStream:
         self._calls = 1
         core.calls += 1
         core.calls_started += 1
-        self._credit = SendCredit(core.initial_window)
-        self._window = ReceiveWindow(core.growth, core.memory, core.initial_window)
+        self._credit = SendCredit(MIN_WINDOW_BYTES)
+        self._window = ReceiveWindow(core.growth, core.memory, MIN_WINDOW_BYTES)
         self._header = b""
         """The header of the last DATA frame. ``_header_size`` is that frame's payload size."""
         self._header_size = -1
@@ -238,7 +238,7 @@ class MuxStream:
     def _drop(self, kind: int, code: int, text: str, cause: str) -> None:
         core = self._core
         if not self.closed:
-            core.send_control(frames.frame_with_code(kind, self.id, code, text, cause if core.sends_causes else ""))
+            core.send_control(frames.frame_with_code(kind, self.id, code, text, cause))
             core.remove_stream(self)
 
     # Used by the core
@@ -306,8 +306,6 @@ class MuxStream:
         self.peer.write(payload)
         if credit and not self.closed:
             self._core.send_control(frames.window(self.id, credit))
-        elif not window.reading and window.has_implied_credit and self._core.memory.is_exceeded and not self.closed:
-            self._drop_for_memory()
 
     def on_fin(self) -> None:
         if self.fin_in:
@@ -324,13 +322,6 @@ class MuxStream:
         self._credit.grant(credit)
         if waiting:
             self._core.enqueue(self, is_small=False)
-
-    def _drop_for_memory(self) -> None:
-        """Drop a stream whose peer, of an older release, has exceeded the memory budget with its initial window."""
-        self._core.memory.overruns += 1
-        peer, text = self.peer, "sidecar is buffering too much for slow readers"
-        self.reset(frames.TOO_MANY, text)
-        peer.abort(StreamClosed(text))
 
     def peername(self) -> object:
         """Return the address of the session's peer as sockets give it; None when unknown."""
@@ -367,8 +358,7 @@ class MuxCore:
     - `finished`: it is winding down, no stream is left, and all output has been taken.
 
     The other flags are independent of the phase. ``blocked`` holds back the streams' data, but control frames are
-    still queued. ``sends_dialed`` and ``sends_causes`` follow from the protocol's version. ``widens_windows`` and
-    ``has_alternatives`` are hints from the session and its pool.
+    still queued. ``widens_windows`` and ``has_alternatives`` are hints from the session and its pool.
     """
 
     def __init__(
@@ -382,8 +372,6 @@ class MuxCore:
         """Shared by all sessions of the sidecar."""
         self.closings: Closings | None = None
         """Limits how long a stream takes to close; set by the session."""
-        self.initial_window = BASE_WINDOW_BYTES
-        """The credit with which each direction of a stream begins. It depends on the protocol's version."""
         self.widens_windows = False
         """Whether new streams get more credit at once; set by the session."""
         self.streams: dict[int, MuxStream] = {}
@@ -418,10 +406,6 @@ class MuxCore:
         """Number of the ping that followed our GOAWAY."""
         self.on_pong: Callable[[], None] = _noop
         self.max_streams = max_streams
-        self.sends_dialed = False
-        """Whether the peer understands :attr:`MuxStream.dialed`."""
-        self.sends_causes = False
-        """Whether the peer understands :attr:`MuxStream.peer_cause`."""
         self._acceptor = acceptor
         self._parser = frames.FrameParser()
         self._last_id = -1
@@ -503,7 +487,7 @@ class MuxCore:
         self._last_id += 2
         stream = MuxStream(self, self._last_id, service, peer, owner)
         self.streams[stream.id] = stream
-        name = f"{service}\0{dialed}" if dialed and self.sends_dialed else service
+        name = f"{service}\0{dialed}" if dialed else service
         self.send_control(frames.frame(frames.OPEN, stream.id, name.encode()))
         if self.widens_windows:
             stream.widen_window()

@@ -1,6 +1,6 @@
 """Flow control for one direction of a multiplexed (mux) stream. Pure.
 
-The receiver grants credit and the sender spends it. Both begin with a window that the session's version implies, so
+The receiver grants credit and the sender spends it. Both begin with the smallest window of the memory budget, so
 data can follow OPEN at once. The receiver renews the credit that its app has consumed, and moves the window toward a
 multiple of what the stream carries in a round trip, within the budgets of its session and its process
 (:func:`proxy.net.memory_budget.next_window`). So a slow app holds no more than its window, and little data can queue
@@ -19,7 +19,7 @@ from proxy.errors import MuxError
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, next_window
 
 BASE_WINDOW_BYTES: Final = 256 * 1024
-"""The smallest window while credit is plentiful. Before version 4 of the protocol, every stream begins with it."""
+"""The smallest window while credit is plentiful."""
 MAX_WINDOW_BYTES: Final = 16 * 1024 * 1024
 WINDOW_ROUND_TRIPS: Final = 3
 """A window lasts this long. Credit is renewed when half of it is used, so two would only just keep up the rate."""
@@ -88,11 +88,6 @@ class ReceiveWindow:
         self._granted_at = 0.0
         self._budget = budget
         self._memory = memory
-
-    @property
-    def has_implied_credit(self) -> bool:
-        """Whether the peer has credit that the memory budget does not cover."""
-        return self.size > MIN_WINDOW_BYTES + self._counted
 
     def widen(self) -> int:
         """Enlarge a small window without waiting for it to be used; return the credit to grant now."""

@@ -1,4 +1,4 @@
-"""Frames of ``lictor-mux/1``. Pure.
+"""Frames of ``lictor-mux/5``. Pure.
 
 Header, 8 bytes, big-endian::
 
@@ -25,14 +25,14 @@ WINDOW: Final = 3
 OPEN: Final = 4
 """Opens a stream; payload: the requested service or ``SERVICE/PORT``, UTF-8.
 
-In version 2, NUL and `MuxStream.dialed` may follow.
+NUL and `MuxStream.dialed` may follow.
 """
 ACCEPT: Final = 5
 """The stream is accepted and the app connected; no payload."""
 REFUSE: Final = 6
 """The stream is refused, and no byte of it reached the app; payload: code u8, reason UTF-8.
 
-In version 5, NUL and `MuxStream.peer_cause` may follow.
+NUL and `MuxStream.peer_cause` may follow.
 """
 RESET: Final = 7
 """The stream is dropped in both directions; payload as for REFUSE."""

@@ -3,8 +3,7 @@
 The stream is opened for the service's name plus ``:try``, which is not a valid service name. It is always refused:
 with the code NORMAL if the call would be admitted and the app accepts connections, otherwise with the code and reason
 that a call would get. With NORMAL, the reason is empty unless the app's response to the caller's last request was
-invalid, in which case the reason describes the error. The app never sees a probe. A sidecar of an older release
-refuses a probe as if it were a call to another service.
+invalid, in which case the reason describes the error. The app never sees a probe.
 """
 
 from __future__ import annotations

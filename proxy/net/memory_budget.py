@@ -8,8 +8,8 @@ reads    What was read from a socket may have to wait for credit. Once half of t
 streams  Once three quarters are held, the sidecar that holds the most gets no new streams.
 
 So a process holds at most the limit, and one smallest window and one small read for each stream. The exception is
-*implied* credit: the initial window of an HTTP/2 stream, or of a mux stream with an older release. Idle streams would
-use up the limit with it, so it is not counted in advance, and a stream that fills it beyond the limit is dropped.
+*implied* credit: the initial window of an HTTP/2 stream. Idle streams would use up the limit with it, so it is not
+counted in advance, and a stream that fills it beyond the limit is dropped.
 
 An eighth of the limit is divided equally among the sidecars. None of this restricts a sidecar within its reserve.
 """

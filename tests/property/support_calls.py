@@ -13,7 +13,7 @@ from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Balancer, Instance
 from proxy.clusters.cluster import Cluster
 from proxy.errors import ConnectFailed, StreamClosed, Truncated
-from proxy.mux import ALPN_CAUSES, frames
+from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.mux.session import CLOSE_WAIT_S, MuxSession
 from proxy.net.memory_budget import MemoryBudget
@@ -93,9 +93,7 @@ class SessionEnd(Socket):
 
     def __init__(self, acceptor: Callable[[MuxSession, MuxStream], None] | None) -> None:
         identity = Identity(service="api")
-        self.session = MuxSession(
-            identity=identity, name="api", acceptor=acceptor, on_lost=self._on_lost, alpn=ALPN_CAUSES
-        )
+        self.session = MuxSession(identity=identity, name="api", acceptor=acceptor, on_lost=self._on_lost)
         super().__init__(self.session)
         self.other = self
         self.losses = 0

@@ -66,8 +66,6 @@ class Sidecar:
         self.caller = MuxCore(acceptor=None)
         self.calls: list[tuple[App, App]] = []
         self._dialing = App()
-        for core in (self.core, self.caller):
-            core.initial_window = MIN_WINDOW_BYTES
 
     def _accept(self, stream: MuxStream) -> None:
         app = App()

@@ -92,6 +92,7 @@ class Taker:
     def __init__(self) -> None:
         self.sink = Sink()
         self.core = MuxCore(acceptor=self._accept, memory=MemoryBudget(400_000))
+        self.core.widens_windows = True
         self.core.receive(frames.frame(frames.OPEN, 1, b"web"))
         self.error = ""
         self._invariants = Invariants()
@@ -162,7 +163,8 @@ def test_the_single_frame_fast_path_matches_the_general_path(steps: list[tuple[s
 @given(st.lists(data_steps, max_size=40))
 def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, int]]) -> None:
     taker, growth, memory = Taker(), GrowthBudget(64 * 1024 * 1024), MemoryBudget(400_000)
-    twin = ReceiveWindow(growth, memory, BASE_WINDOW_BYTES)
+    twin = ReceiveWindow(growth, memory, MIN_WINDOW_BYTES)
+    twin.widen()
     stream = taker.sink.stream
     assert stream is not None
     for action, size in steps:
@@ -174,14 +176,10 @@ def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, i
         elif action == "resume":
             wanted = 0 if twin.reading else twin.resume()
             stream.resume_reading()
-        elif action == "data" and not stream.closed and size <= twin.left:
+        elif action == "data" and size <= twin.left:
             wanted = twin.received(size)
             taker.receive(frames.header(frames.DATA, 1, size) + b"d" * size)
-        if stream.closed:
-            assert memory.is_exceeded
-            return
         granted = b"".join(taker.core.take_output())
         assert granted == (frames.window(1, wanted) if wanted else b"")
         assert (taker.core.memory.used, taker.core.memory.granted) == (memory.used, memory.granted)
-    if not stream.closed:
-        assert taker.overrun() == f"peer sent {OVERRUN_BYTES - twin.left} bytes beyond the stream's window"
+    assert taker.overrun() == f"peer sent {OVERRUN_BYTES - twin.left} bytes beyond the stream's window"

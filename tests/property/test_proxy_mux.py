@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proxy.errors import MuxError, StreamClosed
+from proxy.errors import MuxError
 from proxy.mux import frames
 from proxy.mux.core import OUT_MAX_BYTES, TURN_BYTES, MuxCore, MuxStream
 from proxy.mux.flow import (
@@ -20,7 +20,7 @@ from proxy.mux.flow import (
     ReceiveWindow,
     window_for,
 )
-from proxy.net.memory_budget import MemoryBudget, ProcessMemory
+from proxy.net.memory_budget import MemoryBudget
 from tests.support.sidecars.invariants import Invariants, check_stream_ends
 from tests.support.sidecars.mux_wire import Side, Wire
 
@@ -78,6 +78,7 @@ def test_any_bytes_leave_a_core_alive_or_end_it_with_an_error(chunks: list[bytes
 @pytest.mark.parametrize("data", [b"x", b"x" * 20_000])
 def test_a_data_frame_also_disconnects_a_peer_that_never_reads(data: bytes) -> None:
     core = MuxCore(acceptor=lambda stream: stream.accept())
+    core.widens_windows = True
     core.receive(frames.frame(frames.OPEN, 1, b"web"))
     core.send_control(bytes(OUT_MAX_BYTES))
     with pytest.raises(MuxError, match="is not reading"):
@@ -177,32 +178,6 @@ def test_a_paused_stream_buffers_no_more_than_its_window() -> None:
     assert bytes(wire.servers[1].got) == b"still moving"
 
 
-def test_an_older_peer_cannot_exceed_the_memory_budget_with_its_initial_windows() -> None:
-    wire = Wire()
-    ProcessMemory(3 * BASE_WINDOW_BYTES).share([wire.server.memory])
-    sides = [wire.open() for _ in range(6)]
-    wire.settle()
-    for server in wire.servers:
-        assert server.stream is not None
-        server.stream.pause_reading()
-    for side in sides:
-        assert side.stream is not None
-        side.stream.write(bytes(BASE_WINDOW_BYTES))
-        wire.settle()
-    assert wire.server.memory.used <= 3 * BASE_WINDOW_BYTES
-    dropped = [side for side in sides if side.error is not None]
-    assert len(dropped) == wire.server.memory.overruns == 3
-    late = wire.open()
-    wire.settle()
-    assert isinstance(late.error, StreamClosed)  # refused, so that another instance gets it
-    for side in sides:
-        assert side.stream is not None
-        side.stream.abort()
-    wire.settle()
-    assert (wire.server.memory.used, wire.client.memory.used) == (0, 0)
-    assert wire.server.memory.granted == wire.client.memory.granted == 0
-
-
 def test_windows_grow_to_the_bandwidth_delay_product() -> None:
     assert window_for(0.0001) == window_for(0.0) == NEAR_WINDOW_BYTES
     assert NEAR_WINDOW_BYTES < window_for(0.002) < MAX_WINDOW_BYTES
@@ -218,6 +193,7 @@ def test_windows_grow_to_the_bandwidth_delay_product() -> None:
 @pytest.mark.parametrize("streams", [1, 2, 3])
 def test_a_lone_stream_sends_at_once_and_competing_streams_take_turns(streams: int) -> None:
     wire = Wire()
+    wire.server.widens_windows = True
     sides = [wire.open() for _ in range(streams)]
     wire.settle()
     wire.client.blocked = True

@@ -8,7 +8,7 @@ from proxy.errors import MuxError
 from proxy.identity.contexts import HandshakeResult, build_material
 from proxy.identity.peer import Revoked, identity_of
 from proxy.identity.renewal import Prover
-from proxy.mux import ALPN_DIALED, ALPN_RENEWAL, frames
+from proxy.mux import ALPN, frames
 from proxy.mux.core import PROOF_BYTES_MAX, MuxCore
 from raftstate.model.rows.certificates import Revocation
 from tests.support.promises import eventually
@@ -55,7 +55,7 @@ async def test_retirement_immediately_cuts_a_peer_that_renews_under_it(mesh: Mes
 def test_only_the_peers_own_proof_for_this_session_counts() -> None:
     old, new = TestCA("old"), TestCA("new")
     theirs, ours, forged = (Prover(old.leaf(name, f"{name}-1")).chain_der[0] for name in ("web", "db", "web"))
-    handshake = HandshakeResult(identity_of(theirs), (theirs,), ALPN_RENEWAL, own_der=ours)
+    handshake = HandshakeResult(identity_of(theirs), (theirs,), ALPN, own_der=ours)
     material = build_material(new.leaf("db", "db-1"), (new.root_pem,))
     renewed = Prover(new.leaf("web", "web-1"))
     without_key = Prover(old.leaf("web", "web-1"))
@@ -81,7 +81,7 @@ def test_only_the_peers_own_proof_for_this_session_counts() -> None:
     for der in (theirs, renewed.chain_der[0]):
         assert accepted(Revoked([Revocation(kind="serial", value=identity_of(der).serial)])) == []
     assert material.renewal_proof(handshake)
-    assert not material.renewal_proof(handshake._replace(alpn=ALPN_DIALED)), "an older peer would end the session"
+    assert not material.renewal_proof(handshake._replace(alpn="h2")), "only a session can carry it"
 
 
 def test_a_proof_is_bounded() -> None:

@@ -44,7 +44,7 @@ def _prefer_lictor() -> None:
 
 
 class _Fallback:
-    """Finds a package if nothing else has its name, for units, and for what processes up to 0.7.0 start."""
+    """Finds a package if nothing else has its name, as units need."""
 
     @classmethod
     def find_spec(cls, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":

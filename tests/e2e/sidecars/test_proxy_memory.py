@@ -10,10 +10,7 @@ import pytest
 
 from proxy.admission.call import Call
 from proxy.clusters.app_channel import AppChannel
-from proxy.identity import contexts
-from proxy.mux import ALPN_RENEWAL, ALPN_SMALL_WINDOWS
 from proxy.mux.core import MuxCore, MuxStream
-from proxy.mux.flow import BASE_WINDOW_BYTES
 from proxy.mux.session import MuxSession
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory
 from proxy.router import tcp as tcp_call
@@ -75,20 +72,18 @@ async def test_a_finished_call_leaks_nothing(mesh: Mesh) -> None:
 DOWNLOAD = bytes(range(256)) * 4096
 
 
-@pytest.mark.parametrize("alpn", [ALPN_SMALL_WINDOWS, ALPN_RENEWAL])
 @with_mesh
-async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pytest.MonkeyPatch, alpn: str) -> None:
+async def test_slow_readers_wait_within_the_budget(mesh: Mesh) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if await reader.readline() == b"download\n":
             writer.write(DOWNLOAD)
             await writer.drain()
         writer.write(b"end\n")
 
-    monkeypatch.setitem(contexts._CLIENT_ALPN, (True, False), (alpn,))
     client, server, _ = await mesh.pair(serve)
     budgets = [member.sidecar.context.memory for member in (client, server)]
     count = 12
-    limit = 1024 * 1024 if alpn == ALPN_SMALL_WINDOWS else 2 * count * BASE_WINDOW_BYTES
+    limit = 1024 * 1024
     for budget in budgets:
         ProcessMemory(limit).share([budget])
     slow = [await client.dial() for _ in range(count)]

@@ -101,3 +101,16 @@ def test_an_old_gateway_closes_its_listeners_and_does_not_start_again(lictor: Me
     again = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert again.returncode
     assert TOO_OLD in again.stderr
+
+
+def test_old_and_current_sidecars_fall_back_to_plain_mtls_with_intentions(lictor: Mesh, app_port: int) -> None:
+    """They share no version of the session protocol. The old ones run until their own agent is upgraded."""
+    set_intention(lictor, "allow", "*", "*")
+    lictor.stand("new-api", "new-api", port=app_port)
+    start_old_sidecar(lictor, "old-api", app_port)
+    lictor.stand("new-web", "new-web", upstreams="api=old-api")
+    start_old_sidecar(lictor, "old-web", 0, "-upstreams", "api=new-api")
+    ports = upstream_port(lictor, "new-web", 0), upstream_port(lictor, "old-web", HOST)
+    wait_until(lambda: all(echoes("tcp", port) for port in ports))
+    set_intention(lictor, "deny", "*", "*")
+    wait_until(lambda: not any(echoes("tcp", port) for port in ports))

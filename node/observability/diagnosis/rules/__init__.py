@@ -42,7 +42,7 @@ def complete_rule(function: Rule) -> Rule:
 
 
 def percent(share: float) -> str:
-    """Format a fraction as a percentage, up to 100: agents up to 0.9.0 may report more errors than calls."""
+    """Format a fraction as a percentage, up to 100."""
     return f"{min(share, 1.0) * 100:.0f} %"
 
 

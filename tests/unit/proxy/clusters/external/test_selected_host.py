@@ -13,7 +13,6 @@ import h2.connection
 import h2.events
 import pytest
 
-from proxy.clusters import session_pool
 from proxy.clusters.balancer import Balancer
 from proxy.clusters.external import addresses
 from proxy.clusters.external.endpoints import SELECTED_MAX, ExternalEndpoints, NoSuchHost
@@ -228,14 +227,6 @@ async def test_a_wildcard_covers_no_internal_address_and_no_other_name(stage: St
     assert await stage.call(VIRTUAL, "two.example") == [TWO]
     assert await stage.call("inside.example") == []
     assert await stage.call(VIRTUAL, "two.example.org") == []
-
-
-async def test_a_gateway_that_cannot_be_told_the_dialed_host_still_serves_calls(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(session_pool, "ALPN", session_pool.ALPN_VERSIONS[0])
-    await stage.destination(ONE, TWO)
-    assert {address for _ in range(4) for address in await stage.call(ONE)} == {ONE, TWO}
 
 
 async def test_the_pools_of_a_dialed_host_are_freed_after_its_last_client(stage: Stage) -> None:

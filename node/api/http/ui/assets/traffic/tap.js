@@ -19,7 +19,7 @@ export function liveTap(page, service) {
   const button = h("button", { class: "button primary", type: "button", onclick: () => (running ? stop("Stopped.") : start()) }, "Start tap");
   const status = h("p", { class: "faint", role: "status" }, "Watch calls as they finish. Query strings, headers and bodies are not captured.");
   const totals = h("p", { class: "faint" });
-  const unreported = h("p", { class: "faint", hidden: true }, "Envoy and older proxies cannot be tapped, so the calls that they receive do not appear here. Use their access log.");
+  const unreported = h("p", { class: "faint", hidden: true }, "Envoy cannot be tapped, so the calls that it receives do not appear here. Use its access log.");
   const problem = h("p", { class: "problem", role: "alert" });
   const body = h("tbody", {});
   const head = h("thead", {}, h("tr", {}, COLUMNS.map(([title, style]) => h("th", { scope: "col", class: style }, title))));

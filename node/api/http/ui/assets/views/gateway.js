@@ -81,7 +81,7 @@ function createPage(page, first) {
         ),
         explanation(gateway.Health),
         gateway.Unverified && h("p", { class: "faint" }, `States are unknown, because ${gateway.Unverified}.`),
-        unmeasured && h("p", { class: "faint" }, "Requests are not counted by route: the gateway is Envoy, or it or the cluster runs an older release."),
+        unmeasured && h("p", { class: "faint" }, "Requests are not counted by route: the gateway is Envoy."),
       ),
     );
     tap.setUnreported(unmeasured);
