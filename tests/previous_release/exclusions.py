@@ -4,8 +4,24 @@ A test of changed behavior belongs here only if the upgrade notes describe the c
 """
 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
+_RETIRED_DEFAULT = "it turns off a default that now always applies"
 
 EXCLUSIONS = {
+    "agents/test_agent_returns.py::test_a_call_to_an_instance_deregistered_during_an_outage": _RETIRED_DEFAULT,
+    "envoy/test_envoy_callees.py::test_only_calls_to_a_revoked_instance_are_closed": _RETIRED_DEFAULT,
+    "envoy/test_envoy_callees.py::test_a_restarted_agent_still_closes_only_the_calls_to_one_instance": (
+        _RETIRED_DEFAULT
+    ),
+    "envoy/test_envoy_registered.py::test_a_registered_sidecar_outlives_its_envoy": _RETIRED_DEFAULT,
+    "envoy/test_envoy_requests_withdrawn.py::test_in_flight_requests_at_a_deregistered_instance_are_aborted": (
+        _RETIRED_DEFAULT
+    ),
+    "envoy/test_envoy_withdrawal.py::test_a_deregistered_instances_envoy_closes_its_calls": _RETIRED_DEFAULT,
+    "gateways/test_egress_deregistration.py": _RETIRED_DEFAULT,
+    "upgrades/test_new_defaults.py": _RETIRED_DEFAULT,
+    "local_cluster/test_impatient_user.py::test_down_deletes_only_the_certificates_that_nodes_of_0_12": (
+        "it needs running nodes of a release that is no longer supported"
+    ),
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from cli.api.client import Api
+from cli.errors import CliError
 from cli.terminal.output import one_line
 from raftstate.model.proxy.draining import InstanceCalls
 from raftstate.model.values.wording import join_names
@@ -14,7 +15,10 @@ from raftstate.model.values.wording import join_names
 
 def fetch_open_calls(api: Api, instances: Sequence[str] = ()) -> list[InstanceCalls]:
     """Return the calls of these instances, or of all on the host. Raises UserFacingError."""
-    return msgspec.convert(api.agent.open_calls(instances).fetch(), list[InstanceCalls])
+    rows = api.agent.open_calls(instances).find()
+    if rows is None:  # Consul
+        raise CliError("this agent cannot count open connections: use lictor maint")
+    return msgspec.convert(rows, list[InstanceCalls])
 
 
 def is_busy(row: InstanceCalls) -> bool:

@@ -36,9 +36,8 @@ def new_connection_echoes(address):
         return echoes(connection)
 
 
-@pytest.mark.usefixtures("without_draining")
 @pytest.mark.parametrize("instance", ["_nomad-task-1-group-egress", "egress-1"])
-def test_only_a_nomad_gateway_drains_without_the_new_default(lictor: Mesh, instance):
+def test_a_deregistered_gateway_drains_and_intentions_still_apply(lictor: Mesh, instance):
     api = lictor.api()
     command = [sys.executable, "-m", "cli", "gateway", "egress", "-id", instance]
     with serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Echo)) as port:
@@ -53,7 +52,6 @@ def test_only_a_nomad_gateway_drains_without_the_new_default(lictor: Mesh, insta
             with socket.create_connection(address, PATIENCE_S) as connection:
                 assert echoes(connection)
                 api.put(f"/v1/agent/service/deregister/{instance}")
-                if instance.startswith("_nomad"):
-                    assert all(echoes(connection) for _ in polls(3 * GRACE_PERIOD_S))
-                    lictor.lictor("intentions", "delete", "web", "echo")
+                assert all(echoes(connection) for _ in polls(3 * GRACE_PERIOD_S))
+                lictor.lictor("intentions", "delete", "web", "echo")
                 wait_until(lambda: not echoes(connection))
