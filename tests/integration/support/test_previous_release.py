@@ -5,7 +5,7 @@ import re
 import pytest
 
 from node.version import LICTOR_VERSION
-from tests.previous_release.__main__ import RELEASE, TESTS, main
+from tests.previous_release.__main__ import TESTS, main
 from tests.previous_release.checkout import LIBRARY, WrongProgram, changed_files, check_out
 from tests.previous_release.exclusions import EXCLUSIONS
 from tests.support.nodes.released import PREVIOUS
@@ -19,7 +19,7 @@ from node.version import LICTOR_VERSION
 from tests.support.nodes.released import command
 
 def test_versions():
-    assert LICTOR_VERSION == "{RELEASE.reported_version}"
+    assert LICTOR_VERSION == "{PREVIOUS.version}"
     for python in ([sys.executable], command(ROOT)):
         assert b"{LICTOR_VERSION}" in subprocess.check_output([*python, "-m", "cli", "version"])
 """
@@ -28,7 +28,7 @@ def test_versions():
 @pytest.fixture(scope="module")
 def tree(tmp_path_factory):
     tree = tmp_path_factory.mktemp("previous") / "tree"
-    check_out(RELEASE.commit, tree)
+    check_out(PREVIOUS.commit, tree)
     return tree
 
 
