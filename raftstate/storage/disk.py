@@ -6,7 +6,6 @@ that loses or tears whatever was not synced.
 
 from __future__ import annotations
 
-import errno
 import os
 from typing import Protocol
 
@@ -94,9 +93,6 @@ def sync_data(fd: int) -> None:
     os.fdatasync(fd)
 
 
-_CANNOT_PREALLOCATE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
-
-
 class _RealFile:
     def __init__(self, fd: int, end: int = 0, preallocate: int = 0) -> None:
         self._fd, self._end, self._preallocate = fd, end, preallocate
@@ -118,10 +114,8 @@ class _RealFile:
         preallocate = max(self._preallocate, size)
         try:
             os.posix_fallocate(self._fd, self._end, preallocate)
-        except OSError as error:
-            if error.errno not in _CANNOT_PREALLOCATE:
-                raise
-            self._preallocate = 0  # grow with each append instead; a nearly full disk may still have enough space
+        except OSError:  # file systems decline in many ways, and a real fault also fails the write or the sync
+            self._preallocate = 0  # grow with each append instead
         else:
             self._allocated = self._end + preallocate
 
