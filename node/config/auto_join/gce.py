@@ -21,6 +21,8 @@ API = "https://compute.googleapis.com"
 METADATA_HOST = "169.254.169.254"
 SCOPE = "https://www.googleapis.com/auth/compute.readonly"
 _CONCURRENT_ZONES = 8
+_INSTANCE_FIELDS = "items(name,networkInterfaces,tags),nextPageToken"
+"""A page of whole instances, with their startup scripts, could exceed the limit of a response."""
 
 
 class _CredentialsFile(msgspec.Struct):
@@ -38,11 +40,16 @@ class _Interface(msgspec.Struct):
     address: str = msgspec.field(default="", name="networkIP")
 
 
+class _Tags(msgspec.Struct):
+    items: tuple[str, ...] = ()
+
+
 class _Item(msgspec.Struct, rename="camel"):
     """A zone or an instance."""
 
     name: str
     network_interfaces: tuple[_Interface, ...] = ()
+    tags: _Tags = msgspec.field(default_factory=_Tags)
 
 
 class _Page(msgspec.Struct, rename="camel"):
@@ -59,7 +66,10 @@ async def addresses(client: CloudClient, settings: Mapping[str, str]) -> list[st
     zones = await _list(client, url, zone_filter, headers)
     if not zones:
         raise AutoJoinError(f"no zone of project {project} matches: zone_pattern must match a whole zone name")
-    query = {"filter": _instance_filter(settings)}
+    query = {"fields": _INSTANCE_FIELDS}
+    if "label_key" in settings:
+        query["filter"] = f"labels.{settings['label_key']}={json.dumps(settings['label_value'], ensure_ascii=False)}"
+    tag = settings.get("tag_value")  # the API may reject a filter on tags
     found: list[str] = []
     for start in range(0, len(zones), _CONCURRENT_ZONES):
         urls = [f"{url}/{quote(zone.name, safe='')}/instances" for zone in zones[start : start + _CONCURRENT_ZONES]]
@@ -67,17 +77,9 @@ async def addresses(client: CloudClient, settings: Mapping[str, str]) -> list[st
         for instances in await asyncio.gather(*listings, return_exceptions=True):
             if isinstance(instances, BaseException):
                 raise instances
-            found += [nic.address for item in instances for nic in item.network_interfaces[:1] if nic.address]
+            tagged = (item for item in instances if tag is None or tag in item.tags.items)
+            found += [nic.address for item in tagged for nic in item.network_interfaces[:1] if nic.address]
     return found
-
-
-def _instance_filter(settings: Mapping[str, str]) -> str:
-    terms = []
-    if "tag_value" in settings:
-        terms.append(f"tags.items:{json.dumps(settings['tag_value'])}")
-    if "label_key" in settings:
-        terms.append(f"labels.{settings['label_key']}={json.dumps(settings['label_value'], ensure_ascii=False)}")
-    return terms[0] if len(terms) == 1 else " AND ".join(f"({term})" for term in terms)
 
 
 async def _list(client: CloudClient, url: str, query: dict[str, str], headers: Mapping[str, str]) -> list[_Item]:

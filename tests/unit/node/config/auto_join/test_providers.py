@@ -303,7 +303,8 @@ ZONES = "/compute/v1/projects/shop/zones"
 
 def serve_instances(cloud: Cloud) -> None:
     def instance(*addresses: str) -> dict[str, Any]:
-        return {"name": "vm", "networkInterfaces": [{"networkIP": address} for address in addresses]}
+        interfaces = [{"networkIP": address} for address in addresses]
+        return {"name": "vm", "tags": {"items": ["ssh", "server"]}, "networkInterfaces": interfaces}
 
     def paged(first: Any, second: Any) -> Callable[[Request], Any]:
         def respond(request: Request) -> Any:
@@ -328,7 +329,20 @@ async def test_gce_with_the_instances_service_account(cloud: Cloud) -> None:
     assert await cloud.look_up(entry) == ["10.0.0.1"]
     assert all(r.headers["Metadata-Flavor"] == "Google" for r in cloud.requests if "Metadata" in r.path)
     assert cloud.sent(ZONES)[1].query == {"filter": "name eq us-.+", "pageToken": "n"}
-    assert cloud.requests[-1].query["filter"] == '(tags.items:"server") AND (labels.env="prod")'
+    assert cloud.requests[-1].query["filter"] == 'labels.env="prod"'
+
+
+async def test_gce_matches_tags_without_a_filter_that_the_api_may_reject(cloud: Cloud) -> None:
+    serve_instances(cloud)
+    cloud.routes["/computeMetadata/v1/instance/service-accounts/default/token"] = {"access_token": "ya29"}
+    others = [
+        {"name": "vm", "networkInterfaces": [{"networkIP": "10.0.0.2"}], **tags}
+        for tags in ({}, {"tags": {"fingerprint": "x"}}, {"tags": {"items": ["server-2"]}})
+    ]
+    cloud.routes[f"{ZONES}/a/instances"] = lambda request: (
+        (400, {}) if "filter" in request.query else {"items": others}
+    )
+    assert await cloud.look_up("provider=gce project_name=shop tag_value=server") == ["10.0.0.1"]
 
 
 async def test_gce_with_credentials_files(cloud: Cloud) -> None:
