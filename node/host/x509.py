@@ -16,12 +16,19 @@ SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, since the clocks of hosts differ."""
 LONG_SKEW = datetime.timedelta(days=1)
 """The same for certificates that are valid for years. A host may issue them at boot, before its clock is set."""
+COMMON_NAME_BYTES_MAX = 64
 E = TypeVar("E", bound=x509.ExtensionType)
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     """Return a private key's PEM, unencrypted."""
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def common_name(text: str, suffix: str = "") -> x509.NameAttribute[str]:
+    """Return a common name. ``text`` is cut between two characters, so that it fits with the ASCII ``suffix``."""
+    start = text.encode()[: COMMON_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore")
+    return x509.NameAttribute(x509.NameOID.COMMON_NAME, start + suffix)
 
 
 def certificate_builder(
@@ -80,6 +87,15 @@ def key_id_of(certificate: x509.Certificate) -> bytes:
     """Return the subject key identifier, which the issuer is free to choose; empty if there is none."""
     identifier = extension_of(certificate, x509.SubjectKeyIdentifier)
     return identifier.digest if identifier is not None else b""
+
+
+def authority_key_id(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    """Return the extension by which a certificate names its issuer (RFC 5280, section 4.2.1.2).
+
+    It must copy the issuer's identifier: Consul, for one, computes it differently, and OpenSSL rejects a mismatch.
+    """
+    key_id = key_id_of(issuer) or x509.SubjectKeyIdentifier.from_public_key(issuer.public_key()).digest
+    return x509.AuthorityKeyIdentifier(key_id, None, None)
 
 
 def are_confusable(first: x509.Certificate, second: x509.Certificate) -> bool:

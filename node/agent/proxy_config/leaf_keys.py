@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from node.errors import NodeError
-from node.host.x509 import extension_of, key_id_of
+from node.host.x509 import common_name, extension_of, key_id_of
 from raftstate.model.rows.certificates import Leaf
 from raftstate.model.values.identity import SpiffeId
 from raftstate.model.values.times import format_time
@@ -22,7 +22,7 @@ from raftstate.model.values.times import format_time
 def create_csr(spiffe_id: SpiffeId, instance: str) -> tuple[str, str]:
     """Generate a P-256 key and a CSR for it. Return both in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = [x509.NameAttribute(NameOID.COMMON_NAME, spiffe_id.service[:64])]
+    name = [common_name(spiffe_id.service)]
     if instance:
         name.append(x509.NameAttribute(NameOID.USER_ID, instance))
     request = (

@@ -23,6 +23,7 @@ from node.api.envoy.grants import EVERYTHING, NOTHING, Grant, grant_of
 from node.api.envoy.permissions import headers_used
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
+from node.host.x509 import common_name
 from proxy.authz.other_spellings import source_of
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
@@ -245,9 +246,7 @@ def spiffe_uri(service: str, snapshot: Snapshot) -> str:
 
 def subject(service: str, instance: str) -> str:
     """Return the subject of an instance's certificate as Envoy prints it (RFC 2253: last part first)."""
-    return _format_subject(
-        x509.NameAttribute(NameOID.COMMON_NAME, service[:64]), x509.NameAttribute(NameOID.USER_ID, instance)
-    )
+    return _format_subject(common_name(service), x509.NameAttribute(NameOID.USER_ID, instance))
 
 
 def _format_subject(*parts: x509.NameAttribute[str]) -> str:

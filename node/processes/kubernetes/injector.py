@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from node.host.x509 import common_name
 from node.processes.kubernetes.annotations import Invalid
 from node.processes.kubernetes.api import Kubernetes, KubernetesError, in_cluster
 from node.processes.kubernetes.mutation import Injection, Json, mutate
@@ -95,7 +96,7 @@ async def _handle(kubernetes: Kubernetes, injection: Injection, request: web.Req
 def _new_certificate(host: str) -> dict[str, bytes]:
     key = ec.generate_private_key(ec.SECP256R1())
     now = utc_now()
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, NAME)])
+    name = x509.Name([common_name(NAME)])
     builder = x509.CertificateBuilder(
         name, name, key.public_key(), x509.random_serial_number(), now - datetime.timedelta(days=1), now + LIFETIME
     )

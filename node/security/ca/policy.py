@@ -17,6 +17,7 @@ from cryptography.x509.oid import NameOID
 
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import Refused
+from node.host.x509 import common_name
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.values.address import is_ip
 from raftstate.model.values.identity import InvalidSpiffeId, SpiffeId
@@ -24,7 +25,6 @@ from raftstate.model.values.identity import InvalidSpiffeId, SpiffeId
 CSR_BYTES_MAX = 16 * 1024
 NAME_BYTES_MAX = 255
 API_NAMES_MAX = 64
-COMMON_NAME_CHARS_MAX = 64
 LOCAL_NAMES = ("localhost", "127.0.0.1", "::1")
 """Every certificate for an agent's API has these."""
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_.-]{1,253}")
@@ -63,7 +63,7 @@ class LeafPlan(msgspec.Struct, frozen=True):
     @property
     def common_name(self) -> str:
         name = self.spiffe_id.service if self.spiffe_id else "Lictor agent"
-        return (self.common_name_prefix + name)[:COMMON_NAME_CHARS_MAX]
+        return common_name(self.common_name_prefix + name).value
 
 
 class GatewayHosts(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.errors import NodeError
-from node.host.x509 import SKEW, certificate_builder, key_id_of
+from node.host.x509 import SKEW, authority_key_id, certificate_builder, common_name, key_id_of
 from node.security.ca.policy import LeafPlan
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.values.address import is_ip
@@ -50,11 +50,6 @@ class Signer(msgspec.Struct, frozen=True):
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
             raise SigningError(f"the key of root {root.id} does not belong to it: rotate with `lictor ca rotate`")
         return cls(root, certificate, key)
-
-    @property
-    def authority_key_id(self) -> x509.AuthorityKeyIdentifier:
-        """The extension by which a certificate names this root as its issuer."""
-        return x509.AuthorityKeyIdentifier(key_id_of(self.certificate), None, None)
 
 
 class Signed(msgspec.Struct, frozen=True):
@@ -115,7 +110,7 @@ def create_root(
     public_key = key.public_key()
     key_id = key_id or default_key_id(key)
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.
-    name = name or x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
+    name = name or x509.Name([common_name(f"Lictor CA {key_id[:6].hex()}")])
     validity = now - backdated, now + datetime.timedelta(days=ROOT_DAYS)
     certificate = _ca_builder(name, name, public_key, key_id, validity, trust_domain).sign(key, hashes.SHA256())
     return CARoot(
@@ -138,7 +133,7 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
     validity = not_before, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
     certificate = (
         _ca_builder(new.subject, old.certificate.subject, key, key_id_of(new), validity, trust_domain)
-        .add_extension(old.authority_key_id, critical=False)
+        .add_extension(authority_key_id(old.certificate), critical=False)
         .sign(old.key, hashes.SHA256())
     )
     return certificate.public_bytes(Encoding.PEM).decode()
@@ -149,7 +144,7 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
     if signer.certificate.not_valid_after_utc <= now:
         raise SigningError(f"by the leader's clock, the root expired at {signer.root.not_after}: see `lictor status`")
     identity = plan.spiffe_id
-    names = [x509.NameAttribute(NameOID.COMMON_NAME, plan.common_name)]
+    names = [common_name(plan.common_name)]
     if plan.instance:
         names.append(x509.NameAttribute(NameOID.USER_ID, plan.instance))
     uris = [x509.UniformResourceIdentifier(identity.uri())] if identity else []
@@ -163,7 +158,7 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName([*uris, *hosts]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(plan.public_key), critical=False)
-        .add_extension(signer.authority_key_id, critical=False)
+        .add_extension(authority_key_id(signer.certificate), critical=False)
         .sign(signer.key, hashes.SHA256())
     )
     return certificate.public_bytes(Encoding.PEM).decode()
