@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import json
 import logging
 import traceback
@@ -10,6 +9,7 @@ from collections.abc import Callable
 
 from proxy.logs.console import format_notes, note_format
 from proxy.logs.serving_output import log_handler
+from raftstate.model.values.times import format_time
 
 _LEVELS = {"WARNING": "warn", "CRITICAL": "crit"}
 
@@ -29,8 +29,7 @@ def escape_unprintable(text: str) -> str:
 
 def format_timestamp(record: logging.LogRecord) -> str:
     """Return a record's timestamp in RFC 3339 format."""
-    moment = datetime.datetime.fromtimestamp(record.created, datetime.UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return format_time(record.created, "milliseconds")
 
 
 def _trace_of(record: logging.LogRecord) -> str:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from datetime import UTC, datetime
 from typing import NamedTuple
 
 import msgspec
@@ -17,6 +16,7 @@ from proxy.logs.line_file import LineFile
 from proxy.logs.line_writer import LineWriter
 from proxy.telemetry.tracing import RequestTrace
 from raftstate.metrics import Counter
+from raftstate.model.values.times import format_time
 
 INBOUND, OUTBOUND = "inbound", "outbound"
 LINES_MAX_BYTES = 4 * 1024 * 1024
@@ -118,7 +118,7 @@ class LineClock:
         second, rest = divmod(now_ns, 1_000_000_000)
         if second != self._second:
             self._second = second
-            self._text = datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+            self._text = format_time(second).removesuffix("Z")
         return f"{self._text}.{rest // 1_000_000:03d}Z"
 
 

@@ -52,8 +52,8 @@ def build_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_in
         private_key_pem=key_pem,
         service=service,
         service_uri=uri,
-        valid_after=format_time(certificate.not_valid_before_utc.timestamp()),
-        valid_before=format_time(certificate.not_valid_after_utc.timestamp()),
+        valid_after=format_time(certificate.not_valid_before_utc),
+        valid_before=format_time(certificate.not_valid_after_utc),
         create_index=create_index,
         modify_index=index,
     )

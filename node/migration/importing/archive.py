@@ -20,6 +20,7 @@ from node.api.client.subject import quote
 from node.host.pipes import SNAPSHOT_BYTES_MAX, is_pipe, rereadable
 from raftstate.entries import INTENTIONS
 from raftstate.model.values.durations import format_duration
+from raftstate.model.values.times import format_time
 from raftstate.storage.archive import LICTOR_RECORD
 from raftstate.user_errors import UserFacingError
 
@@ -217,5 +218,4 @@ def _decoded(value: Any) -> Any:
 
 def _time(value: bytes) -> str:
     """Decode a time in Go's binary format: version, seconds since the year 1, nanoseconds and zone."""
-    time = _YEAR_1 + datetime.timedelta(seconds=int.from_bytes(value[1:9], "big"))
-    return time.isoformat().replace("+00:00", "Z")
+    return format_time(_YEAR_1 + datetime.timedelta(seconds=int.from_bytes(value[1:9], "big")))

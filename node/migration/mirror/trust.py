@@ -15,8 +15,8 @@ from node.host.x509 import authority_key_id
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
 from node.migration.snapshot import take_snapshot
-from node.security.ca.signing import rfc3339
 from raftstate.model.rows.certificates import CARoot
+from raftstate.model.values.times import format_time
 from raftstate.state.commands import MirrorRoots
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ def _root(row: RootRow) -> CARoot:
         root_cert=row["RootCert"],
         intermediate_certs=tuple(row.get("IntermediateCerts") or ()),
         active=row["Active"],
-        not_before=rfc3339(certificate.not_valid_before_utc),
-        not_after=rfc3339(certificate.not_valid_after_utc),
+        not_before=format_time(certificate.not_valid_before_utc),
+        not_after=format_time(certificate.not_valid_after_utc),
     )
 
 

@@ -24,6 +24,7 @@ from proxy.net.jobs import rounds
 from raftstate.backoff import Backoff
 from raftstate.clock import utc_now
 from raftstate.model.rows.link import Link, LinkServer
+from raftstate.model.values.times import format_time
 from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.federation")
@@ -309,7 +310,7 @@ class OutgoingLink:
             self._error = str(error)
             self._remedy = ""
         self._error_reason = error.link_reason if cause is None and isinstance(error, OtherCluster) else ""
-        self._error_time = utc_now().strftime("%Y-%m-%dT%H:%M:%SZ")
+        self._error_time = format_time(utc_now())
         log.debug("federation: %s: %s", peer_name(remote.server.name, self.row.name), error)
 
     def _notify(self) -> None:

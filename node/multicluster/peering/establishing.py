@@ -6,7 +6,6 @@ The dialing side verifies the other side's servers with the CAs in the token, an
 from __future__ import annotations
 
 import asyncio
-import datetime
 import hmac
 import logging
 import secrets
@@ -47,6 +46,7 @@ from raftstate.model.rows.peering import (
     peering_problem,
 )
 from raftstate.model.values.clusters import peer_of
+from raftstate.model.values.times import format_time
 from raftstate.model.wire import from_fields_of
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import DeletePeering, SetPeering
@@ -146,7 +146,7 @@ class Establishing:
         )
         token = create_token(self._own.describe(row), row, self._own.addresses(), secret)
         await self._write(row, old)
-        expiration = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        expiration = format_time(expires_at)
         return {"PeeringToken": token.text(), "ExpirationTime": expiration}
 
     async def establish(self, request: Establish) -> None:

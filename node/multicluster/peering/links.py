@@ -7,7 +7,6 @@ connection of its own sends its reads through one that has.
 from __future__ import annotations
 
 import asyncio
-import datetime
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
@@ -37,6 +36,7 @@ from proxy.net.jobs import record_success, rounds
 from raftstate.errors import RaftError
 from raftstate.model.rows.peering import ExportedService, Peering
 from raftstate.model.values.clusters import peer_of
+from raftstate.model.values.times import format_time
 from raftstate.state.exports import exported_to
 
 log = logging.getLogger("lictor.peering")
@@ -297,7 +297,7 @@ def _cause(entry: _Entry) -> str:
 
 
 def _timestamp(at: float) -> str:
-    return datetime.datetime.fromtimestamp(at, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ") if at else ""
+    return format_time(at) if at else ""
 
 
 def _require_server(call: Call) -> None:

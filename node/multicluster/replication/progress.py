@@ -8,6 +8,7 @@ from datetime import timedelta
 import msgspec
 
 from raftstate.clock import utc_now
+from raftstate.model.values.times import format_time
 
 POLL_WAIT_S = 2.0
 """How long the primary holds a request while nothing changes."""
@@ -34,4 +35,4 @@ class Progress(msgspec.Struct):
 
 def timestamp(age_s: float = 0.0) -> str:
     """Return the current time, or an earlier one, in RFC 3339."""
-    return (utc_now() - timedelta(seconds=age_s)).isoformat().replace("+00:00", "Z")
+    return format_time(utc_now() - timedelta(seconds=age_s), "auto")

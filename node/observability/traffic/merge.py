@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -23,6 +22,7 @@ from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merge
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.latency import quantile_ms, summed_latency
+from raftstate.model.values.times import format_time
 from raftstate.model.wire import from_fields_of
 
 
@@ -291,4 +291,4 @@ def _percentiles(rows: Sequence[PairTraffic]) -> dict[str, float]:
 
 def time_text(at: float) -> str:
     """Format a Unix time as RFC 3339. Return an empty string for 0."""
-    return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else ""
+    return format_time(at, "milliseconds") if at else ""

@@ -17,6 +17,7 @@ from node.host.x509 import SKEW, authority_key_id, certificate_builder, common_n
 from node.security.ca.policy import LeafPlan
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.values.address import is_ip
+from raftstate.model.values.times import format_time
 
 ROOT_DAYS = 3650
 
@@ -25,11 +26,6 @@ class SigningError(NodeError):
     """The CA's root or key cannot be used; the message includes the fix."""
 
     code = "ca"
-
-
-def rfc3339(moment: datetime.datetime) -> str:
-    """Return a UTC time as ``2026-01-02T03:04:05Z``."""
-    return moment.astimezone(datetime.UTC).replace(microsecond=0).isoformat().replace("+00:00", "Z")
 
 
 class Signer(msgspec.Struct, frozen=True):
@@ -119,8 +115,8 @@ def create_root(
         root_cert=certificate.public_bytes(Encoding.PEM).decode(),
         serial_number=certificate.serial_number & (2**63 - 1),
         signing_key_id=key_id.hex(":"),
-        not_before=rfc3339(certificate.not_valid_before_utc),
-        not_after=rfc3339(certificate.not_valid_after_utc),
+        not_before=format_time(certificate.not_valid_before_utc),
+        not_after=format_time(certificate.not_valid_after_utc),
     )
 
 

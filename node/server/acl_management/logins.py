@@ -49,6 +49,7 @@ from raftstate.model.rows.acl import LOGIN_IDENTITY, Policy, Role, Token
 from raftstate.model.rows.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
 from raftstate.model.rows.cluster_keys import auth_method_secret_name
 from raftstate.model.values.filter import load_parser
+from raftstate.model.values.times import format_time
 from raftstate.state import commands as c
 
 log = logging.getLogger("lictor.acl")
@@ -247,8 +248,7 @@ class Logins:
         secret = str(uuid.uuid4())
         expires = ""
         if method.max_token_ttl_s:
-            expires_at = utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s)
-            expires = expires_at.isoformat().replace("+00:00", "Z")
+            expires = format_time(utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s), "auto")
         row = Token(
             accessor_id,
             hash_secret(secret),

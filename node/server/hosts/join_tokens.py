@@ -33,6 +33,7 @@ from raftstate.model.reason_codes import NOT_ADMITTED
 from raftstate.model.rows.acl import MANAGEMENT_ID, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.rows.cluster_keys import join_token_secret_name
 from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for, token_description
+from raftstate.model.values.times import format_time
 from raftstate.state import hosts
 from raftstate.state.commands import AddJoinToken, AdmitHost, DeleteJoinToken
 from raftstate.state.table import in_order
@@ -178,13 +179,12 @@ def _rejected(reason: str) -> Refused:
 
 
 def _info(row: StoredJoinToken) -> JoinTokenInfo:
-    expiry = datetime.datetime.fromtimestamp(row.expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
     return {
         "Name": row.name,
         "Role": row.role,
         "NodePrefix": row.node_prefix,
         "Services": [*row.services],
-        "ExpirationTime": expiry if row.expires_at else "",
+        "ExpirationTime": format_time(row.expires_at, "auto") if row.expires_at else "",
         "Uses": row.uses,
         "MaxUses": row.uses_max,
         "Status": row.problem(time.time()).partition(" ")[2] or "valid",

@@ -26,7 +26,7 @@ from node.security.ca.key_ring import KeyRing
 from node.security.ca.name_constraints import fit_leaf
 from node.security.ca.policy import GatewayHosts, LeafRequest, authorize, authorize_api, clamp_ttl_s, parse_csr
 from node.security.ca.sealing import seal, unseal
-from node.security.ca.signing import Signed, Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
+from node.security.ca.signing import Signed, Signer, create_root, cross_sign, new_key, sign_leaf
 from node.security.ca.trials import Trials
 from raftstate.clock import utc_now
 from raftstate.entries.gateway_hosts import api_gateway_names, hosts_of_entry
@@ -37,6 +37,7 @@ from raftstate.model.rows.catalog import GATEWAYS, VERSION_META, CatalogNode, Se
 from raftstate.model.rows.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
 from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.durations import format_duration, parse_duration_s
+from raftstate.model.values.times import format_time
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import AddCARoot, Command, RetireCARoot, SetCAConfig
 from raftstate.state.linked_trust import fingerprint
@@ -220,7 +221,7 @@ class MeshCa:
             now = utc_now()
             key = new_key()
             root = create_root(self._roots().trust_domain, key, now, now - old.certificate.not_valid_before_utc)
-            signer = Signer.load(replace(root, renewed_at=rfc3339(now)), key_pem(key))
+            signer = Signer.load(replace(root, renewed_at=format_time(now)), key_pem(key))
             await self._add_root(old, signed=Signed(signer, ""))
             log.warning("ca: rotated automatically to root %s; the old one ends at %s", root.id, old.root.not_after)
 
@@ -262,7 +263,7 @@ class MeshCa:
             log.warning(
                 "ca: the active root is not valid until %s. If this server's clock is right, sidecars reject each "
                 "other until then: run `lictor ca rotate`",
-                rfc3339(active_since),
+                format_time(active_since),
             )
         if active.renewed_at:
             active_since = datetime.fromisoformat(active.renewed_at)
@@ -327,7 +328,7 @@ class MeshCa:
             plan = fit_leaf(plan, chain)
         now = utc_now()
         leaf = sign_leaf(plan, signer, now=now, ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
-        log.info("ca: signed a leaf for %s/%s on %s at %s", service, instance or "-", node, rfc3339(now))
+        log.info("ca: signed a leaf for %s/%s on %s at %s", service, instance or "-", node, format_time(now))
         _SIGNED.labels().add()
         if plan.hosts:
             return leaf + self._intermediates_for_clients(roots.roots)

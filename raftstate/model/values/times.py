@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from typing import Literal
 
 
-def format_time(at: float) -> str:
-    """Format seconds since the epoch as an RFC 3339 time, in whole seconds."""
-    return datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+def format_time(at: float | datetime, timespec: Literal["seconds", "milliseconds", "auto"] = "seconds") -> str:
+    """Format seconds since the epoch, or a time with a zone, as in ``2026-01-02T03:04:05Z``.
+
+    Further digits are cut off. ``auto`` gives microseconds, unless they are zero.
+    """
+    moment = at.astimezone(UTC) if isinstance(at, datetime) else datetime.fromtimestamp(at, UTC)
+    return moment.isoformat(timespec=timespec).replace("+00:00", "Z")
 
 
 def parse_time(text: str) -> float:

@@ -49,6 +49,7 @@ from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
 from raftstate.model.values.durations import input_duration_s
 from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.times import format_time
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 
@@ -318,7 +319,7 @@ def _expiration(body: TokenBody) -> str:
         raise BadRequest(
             "a token's expiration (ExpirationTTL, ExpirationTime) must be between 1m and a year from now"
         )
-    return (now + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
+    return format_time(now + datetime.timedelta(seconds=ttl_s), "auto")
 
 
 @routes.add("GET", "/v1/acl/token/self", access=OPEN_UNFILTERED, response=TokenRow)
