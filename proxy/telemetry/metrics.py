@@ -1,7 +1,4 @@
-"""Proxy metrics: plain integers, rendered on request.
-
-Text format: Prometheus exposition 0.0.4.
-"""
+"""Proxy metrics: plain integers, rendered on request."""
 
 from __future__ import annotations
 
@@ -11,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgspec
 
 from proxy.telemetry.metric_names import HELP
-
-Labels = tuple[tuple[str, str], ...]
+from raftstate.model.values.prometheus import Labels as Labels
+from raftstate.model.values.prometheus import header_lines, sample_line
 
 
 class PairStats:
@@ -111,10 +108,8 @@ class Snapshot(msgspec.Struct):
         for name, samples in sorted(series.items(), key=lambda item: (_family(item[0]), item[0])):
             if _family(name) != family:
                 family = _family(name)
-                if family in HELP:
-                    lines.append(f"# HELP {family} {HELP[family]}")
-                lines.append(f"# TYPE {family} {_type(name)}")
-            lines.extend(f"{name}{_labels(labels)} {_number(value)}" for labels, value in samples)
+                lines.extend(header_lines(family, HELP.get(family), _type(name)))
+            lines.extend(sample_line(name, labels, value) for labels, value in samples)
         return "\n".join(lines) + "\n"
 
     def monotonic_only(self) -> Snapshot:
@@ -185,17 +180,3 @@ def labeled(label: str, snapshots: Mapping[str, Snapshot]) -> Snapshot:
 
 def _sample(name: str, labels: Labels, value: float) -> dict[str, object]:
     return {"name": name, "labels": dict(labels), "value": value}
-
-
-def _labels(labels: Labels) -> str:
-    if not labels:
-        return ""
-    return "{" + ",".join(f'{name}="{_escape(value)}"' for name, value in labels) + "}"
-
-
-def _escape(value: str) -> str:
-    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
-
-
-def _number(value: float) -> str:
-    return str(int(value)) if value == int(value) else repr(value)

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 from node.observability.consul_metrics import INTERVAL_S, Interval, consul_counters, consul_timings
 from raftstate.metrics import BOUNDS_S, COUNTERS, RECENT_S, TIMINGS, Metric, Statistics, quantile
+from raftstate.model.values.prometheus import Labels, header_lines, number, sample_line
 
 QUANTILES = (0.5, 0.9, 0.99)
-Labels = tuple[tuple[str, str], ...]
 
 
 class Sample(NamedTuple):
@@ -50,38 +50,39 @@ def gauge_lines(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> I
     for sample in samples:
         by_name[sample.name].append(sample)
     for name, series in sorted(by_name.items()):
-        yield from _header_lines(name, descriptions[name], sample_type(name))
-        yield from (f"{prometheus_name(name)}{_labels(item.labels)} {_number(item.value)}" for item in series)
+        yield from header_lines(prometheus_name(name), descriptions[name], sample_type(name))
+        yield from (sample_line(prometheus_name(name), item.labels, item.value) for item in series)
 
 
 def _counter_lines() -> Iterator[str]:
     for name, metric in sorted(COUNTERS.items()):
-        yield from _header_lines(name, metric.help, "counter")
-        yield from (f"{name}{_labels(labels)} {_number(item.value)}" for labels, item in _labelled(metric))
+        yield from header_lines(name, metric.help, "counter")
+        yield from (sample_line(name, labels, item.value) for labels, item in _labelled(metric))
     for name, counter in sorted(consul_counters().items()):
-        yield from _header_lines(name, counter.help, "counter")
-        yield f"{prometheus_name(name)} {_number(counter.value)}"
+        yield from header_lines(prometheus_name(name), counter.help, "counter")
+        yield sample_line(prometheus_name(name), (), counter.value)
 
 
 def _histogram_lines() -> Iterator[str]:
     for name, metric in sorted(TIMINGS.items()):
-        yield from _header_lines(name, metric.help, "histogram")
+        yield from header_lines(name, metric.help, "histogram")
         for labels, item in _labelled(metric):
             total = 0
             for bound, count in zip((*BOUNDS_S, math.inf), item.buckets, strict=True):
                 total += count
-                yield f"{name}_bucket{_labels((*labels, ('le', _number(bound))))} {total}"
-            yield f"{name}_sum{_labels(labels)} {_number(item.sum_s)}"
-            yield f"{name}_count{_labels(labels)} {total}"
+                yield sample_line(f"{name}_bucket", (*labels, ("le", number(bound))), total)
+            yield sample_line(f"{name}_sum", labels, item.sum_s)
+            yield sample_line(f"{name}_count", labels, total)
 
 
 def _summary_lines(*, is_leader: bool) -> Iterator[str]:
     for name, timing in sorted(consul_timings(is_leader=is_leader).items()):
         recent_ms = sorted(seconds * 1000 for series in timing.series for seconds in series.recent())
-        yield from _header_lines(name, timing.help, "summary")
-        yield from (f'{prometheus_name(name)}{{quantile="{q}"}} {_number(quantile(recent_ms, q))}' for q in QUANTILES)
-        yield f"{prometheus_name(name)}_sum {_number(sum(series.sum_s for series in timing.series) * 1000)}"
-        yield f"{prometheus_name(name)}_count {_number(timing.events)}"
+        name = prometheus_name(name)
+        yield from header_lines(name, timing.help, "summary")
+        yield from (sample_line(name, (("quantile", str(q)),), quantile(recent_ms, q)) for q in QUANTILES)
+        yield sample_line(f"{name}_sum", (), sum(series.sum_s for series in timing.series) * 1000)
+        yield sample_line(f"{name}_count", (), timing.events)
 
 
 def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
@@ -152,24 +153,3 @@ def _json_row(name: str, labels: Labels, count: float, total: float, recent: lis
         "Stddev": math.sqrt(sum((value - mean) ** 2 for value in recent) / len(recent)) if recent else 0.0,
         "Labels": dict(labels),
     }
-
-
-def _header_lines(name: str, help: str, kind: str) -> Iterator[str]:
-    yield f"# HELP {prometheus_name(name)} {help}"
-    yield f"# TYPE {prometheus_name(name)} {kind}"
-
-
-def _labels(labels: Labels) -> str:
-    return "{" + ",".join(f'{name}="{_escaped(value)}"' for name, value in labels) + "}" if labels else ""
-
-
-def _escaped(value: str) -> str:
-    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
-
-
-def _number(value: float) -> str:
-    if math.isnan(value):
-        return "NaN"
-    if math.isinf(value):
-        return "+Inf" if value > 0 else "-Inf"
-    return str(int(value)) if value == int(value) else repr(value)

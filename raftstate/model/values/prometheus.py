@@ -1,0 +1,34 @@
+"""The lines of Prometheus's text format (exposition format 0.0.4). Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+Labels = tuple[tuple[str, str], ...]
+
+
+def header_lines(name: str, help: str | None, kind: str) -> Iterator[str]:
+    """Yield the description of a metric, if it has one, and its type."""
+    if help is not None:
+        yield f"# HELP {name} {help}"
+    yield f"# TYPE {name} {kind}"
+
+
+def sample_line(name: str, labels: Labels, value: float) -> str:
+    """Return the line of one series."""
+    pairs = ",".join(f'{label}="{_escaped(text)}"' for label, text in labels)
+    return f"{name}{{{pairs}}} {number(value)}" if labels else f"{name} {number(value)}"
+
+
+def number(value: float) -> str:
+    """Format a value, or the bound of a bucket."""
+    if math.isnan(value):
+        return "NaN"
+    if math.isinf(value):
+        return "+Inf" if value > 0 else "-Inf"
+    return str(int(value)) if value == int(value) else repr(value)
+
+
+def _escaped(value: str) -> str:
+    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
