@@ -5,15 +5,14 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from contextlib import suppress
 from pathlib import Path
 
 from node.host.directory import DATA_DIR, HostDirectory
 from node.host.host_socket import socket_address
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows
 
 DATA_DIR_VARIABLE = "LICTOR_DATA_DIR"
 TOKEN_VARIABLE = "LICTOR_DEFAULT_TOKEN_FILE"  # noqa: S105 - a name
-_LISTENING = "0A"
 
 
 def data_dir() -> Path:
@@ -69,14 +68,8 @@ def _is_listening(path: str) -> bool:
 def _port_owners(address: str) -> set[int]:
     """Return the users that listen on the port of a TCP address."""
     port = address.rpartition(":")[2]
-    owners = set()
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        with suppress(OSError), open(table) as lines:
-            for line in lines:
-                _, local, _, state, _, _, _, uid, *_ = line.split()
-                if state == _LISTENING and str(int(local.rpartition(":")[2], 16)) == port:
-                    owners.add(int(uid))
-    return owners
+    rows = (row for table in TCP_TABLES for row in proc_rows(table, has_header=True) if row[3] == TCP_LISTEN)
+    return {int(row[7]) for row in rows if str(int(row[1][-4:], 16)) == port}
 
 
 def proxy_token_file(directory: Path, service: str, instance: str) -> Path | None:

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from proxy.net.proc import process_ids
+
 PID_FILE_VARIABLE = "LICTOR_PID_FILE"
 """Set in the environment of each process of a local cluster, and so inherited by its descendants."""
 
@@ -24,9 +26,9 @@ def pid_file_of(pid: int) -> Path | None:
 
 def marked_processes() -> Iterator[tuple[int, Path]]:
     """Yield each process of this user's local clusters, with its `pid_file_of`."""
-    for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
-        if name.isdecimal() and (pid_file := pid_file_of(int(name))):
-            yield int(name), pid_file
+    for pid in process_ids():
+        if pid_file := pid_file_of(pid):
+            yield pid, pid_file
 
 
 def describe(pid_file: Path) -> str:

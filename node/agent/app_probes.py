@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
 from node.agent.upstream_probes import proc_address
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows, process_ids, process_stat
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.values.address import LOOPBACK, host_port
 
@@ -23,7 +23,6 @@ HUNG = "hung"
 """The cause in a probe's result."""
 WAITS_S = (0.1, 0.6, 1.8)
 """The pauses between observations. An application is hung if it accepts nothing during all of them."""
-_LISTEN = "0A"
 _CONNECTED = ("01", "08")
 _NO_INODE = "0"
 
@@ -71,12 +70,12 @@ def _ports(addresses: Sequence[tuple[str, int]]) -> dict[tuple[str, int], _Port]
         for spelling in (ip, f"::ffff:{ip}", *wildcards):
             by_local.setdefault(proc_address(spelling, port), []).append((host, port))
     ports: dict[tuple[str, int], _Port] = {}
-    for name in ("tcp", "tcp6"):
-        for _, local, peer, state, queues, _, _, _, _, inode, *_ in _rows(name):
-            if state != _LISTEN and not any(port.backlog for port in ports.values()):
+    for table in TCP_TABLES:
+        for _, local, peer, state, queues, _, _, _, _, inode, *_ in proc_rows(table, has_header=True):
+            if state != TCP_LISTEN and not any(port.backlog for port in ports.values()):
                 break  # the kernel lists the listening sockets first
             for address in by_local.get(local, ()):
-                if state == _LISTEN:
+                if state == TCP_LISTEN:
                     sockets = ports.setdefault(address, _Port())
                     sockets.listeners.add(inode)
                     sockets.backlog += int(queues.partition(":")[2], 16)
@@ -85,17 +84,12 @@ def _ports(addresses: Sequence[tuple[str, int]]) -> dict[tuple[str, int], _Port]
     return ports
 
 
-def _rows(table: str) -> Iterator[list[str]]:
-    with contextlib.suppress(OSError), Path("/proc/net", table).open(encoding="ascii") as lines:
-        yield from (line.split() for line in itertools.islice(lines, 1, None))
-
-
 def _stopped_processes() -> dict[str, int]:
     """Map socket inodes to the PIDs of stopped processes. Skips processes that this user cannot inspect."""
     owners: dict[str, int] = {}
-    for process in Path("/proc").glob("[0-9]*"):
+    for pid in process_ids():
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user
-            if (process / "stat").read_bytes().rpartition(b") ")[2].startswith(b"T"):
-                links = map(os.readlink, (process / "fd").iterdir())
-                owners |= {link[8:-1]: int(process.name) for link in links if link.startswith("socket:[")}
+            if (stat := process_stat(pid)) and stat[0] == "T":
+                links = map(os.readlink, Path(f"/proc/{pid}/fd").iterdir())
+                owners |= {link[8:-1]: pid for link in links if link.startswith("socket:[")}
     return owners

@@ -8,8 +8,7 @@ import uuid
 from pathlib import Path
 
 from node.agent.store import AgentStore
-
-BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+from proxy.net.proc import BOOT_ID
 
 
 class BootRecord:

@@ -20,8 +20,8 @@ import socket
 import struct
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows
 from raftstate.model.proxy.sidecar import ProbeResult, SidecarUpstream
 from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 
@@ -30,7 +30,6 @@ TIMEOUT_S = 1.5
 POLL_S = 0.02
 CONCURRENT_PROBES = 100
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
-_LISTEN = "0A"
 _BLOCKED = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM, errno.ENOPROTOOPT)
 """The errors that firewall rules produce. Others, such as running out of ports, say nothing about the listener."""
 
@@ -75,16 +74,9 @@ def proc_address(host: str, port: int) -> str:
 
 
 def _listening() -> set[str]:
-    """Return the addresses of the listening sockets. The kernel lists them before all connections."""
-    addresses: set[str] = set()
-    for name in ("tcp", "tcp6"):
-        try:
-            with Path("/proc/net", name).open(encoding="ascii") as table:
-                rows = (line.split() for line in itertools.islice(table, 1, None))
-                addresses.update(row[1] for row in itertools.takewhile(lambda row: row[3] == _LISTEN, rows))
-        except OSError:
-            continue
-    return addresses
+    """Return the addresses of the listening sockets."""
+    tables = (proc_rows(table, has_header=True) for table in TCP_TABLES)
+    return {row[1] for rows in tables for row in itertools.takewhile(lambda row: row[3] == TCP_LISTEN, rows)}
 
 
 def _probe_socket(ip: str) -> socket.socket:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from proxy.net.proc import BOOT_ID
+
 NETWORK_METADATA_KEY = "lictor.network"
 """The key of an Envoy's `network_identity` in its bootstrap."""
 
@@ -11,7 +13,7 @@ NETWORK_METADATA_KEY = "lictor.network"
 def network_identity() -> str:
     """Return a text that identifies this process's network namespace; empty if that is unknown."""
     try:
-        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+        boot_id = BOOT_ID.read_text().strip()
         return f"{boot_id}/{Path('/proc/self/ns/net').stat().st_ino}"
     except OSError:
         return ""

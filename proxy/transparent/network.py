@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from pathlib import Path
 
+from proxy.net.proc import proc_rows, read_proc
 from proxy.redirect import nft
 from proxy.redirect.rules import VIRTUAL_NETWORKS, Dns, Redirection, render
 from proxy.transparent import inspection, linux, tproxy
@@ -46,17 +47,13 @@ _RTN_LOCAL = 2
 
 def has_ipv6_route() -> bool:
     """Return whether this network namespace has a default route for IPv6."""
-    try:
-        routes = [line.split() for line in Path("/proc/net/ipv6_route").read_text().splitlines()]
-    except OSError:
-        return False
-    return any(route[1] == "00" and route[-1] != "lo" for route in routes)
+    return any(route[1] == "00" and route[-1] != "lo" for route in proc_rows("/proc/net/ipv6_route"))
 
 
 def ipv4_addresses() -> list[bytes]:
     """Return the packed IPv4 addresses of this network namespace."""
     try:
-        routes = Path("/proc/net/fib_trie").read_text()
+        routes = read_proc("/proc/net/fib_trie")
     except OSError:
         return []
     return [socket.inet_aton(found) for found in re.findall(r"-- (\S+)\n(?: +/.*\n)*? +/32 host LOCAL", routes)]
@@ -64,11 +61,7 @@ def ipv4_addresses() -> list[bytes]:
 
 def ipv6_addresses() -> list[bytes]:
     """Return the packed global IPv6 addresses of this network namespace."""
-    try:
-        rows = [line.split() for line in Path("/proc/net/if_inet6").read_text().splitlines()]
-    except OSError:
-        return []
-    return [bytes.fromhex(row[0]) for row in rows if row[3] == "00"]
+    return [bytes.fromhex(row[0]) for row in proc_rows("/proc/net/if_inet6") if row[3] == "00"]
 
 
 def add_ipv6_addresses(addresses: list[bytes]) -> None:
@@ -100,9 +93,8 @@ def add_advertised(addresses: tproxy.Addresses) -> None:
 
 def other_interfaces() -> list[str]:
     """Return the names of the interfaces that have a route, except loopback."""
-    names = {line.split()[0] for line in Path("/proc/net/route").read_text().splitlines()[1:]}
-    with suppress(OSError):
-        names |= {line.split()[-1] for line in Path("/proc/net/ipv6_route").read_text().splitlines()}
+    names = {line.split()[0] for line in read_proc("/proc/net/route").splitlines()[1:]}
+    names |= {row[-1] for row in proc_rows("/proc/net/ipv6_route")}
     return sorted(names - {"lo"})
 
 

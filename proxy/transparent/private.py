@@ -9,6 +9,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from proxy.net.proc import process_ids
 from proxy.transparent import linux, network, resolver_files, user_namespace
 from proxy.transparent.errors import NamespaceError
 
@@ -102,8 +103,7 @@ class PrivateNamespaces:
             zombies = {pid for pid in pids if not os.path.exists(f"/proc/{pid}/ns/net")}
 
     def _processes(self) -> list[int]:
-        pids = (int(name) for name in os.listdir("/proc") if name.isdigit())
-        return [pid for pid in pids if pid != os.getpid() and self._contains(pid)]
+        return [pid for pid in process_ids() if pid != os.getpid() and self._contains(pid)]
 
     def _contains(self, pid: int) -> bool:
         try:

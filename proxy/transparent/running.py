@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 
+from proxy.net.proc import process_ids, process_status, process_strings
 from proxy.transparent.errors import NamespaceError
 from proxy.transparent.settings import NamespaceSettings
 
@@ -33,18 +32,17 @@ class RunningApp:
 
 def running_apps() -> Iterator[RunningApp]:
     """Yield the instances of all users."""
-    for pid in filter(str.isdigit, os.listdir("/proc")):
+    for pid in process_ids():
         with suppress(OSError, ValueError, TypeError):  # it has exited, or only looks like a keeper
-            match os.fsdecode(Path("/proc", pid, "cmdline").read_bytes()).split("\0"):
+            match process_strings(pid, "cmdline"):
                 case [_, _, "-m", module, _, settings, *names, ""] if module in _KEEPER_MODULES:
                     if not NamespaceSettings(**json.loads(settings)).is_private:
                         continue
                     service, service_id = names or ("", "")
-                    lines = Path("/proc", pid, "status").read_text(errors="replace").split("\n")
-                    status = {key: value.split() for key, _, value in (line.partition(":") for line in lines)}
+                    status = process_status(pid)
                     parent, uid, gid = (int(status[key][0]) for key in ("PPid", "Uid", "Gid"))
                     groups = tuple(map(int, status["Groups"]))
-                    yield RunningApp(service, service_id, int(pid), parent, uid, gid, groups)
+                    yield RunningApp(service, service_id, pid, parent, uid, gid, groups)
 
 
 def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0) -> RunningApp:

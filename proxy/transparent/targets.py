@@ -8,9 +8,9 @@ import select
 import shutil
 import subprocess
 from contextlib import suppress
-from pathlib import Path
 from typing import Protocol
 
+from proxy.net.proc import process_stat, read_proc
 from proxy.transparent import linux
 from proxy.transparent.errors import NamespaceError
 from proxy.transparent.processes import watch_exit
@@ -42,7 +42,7 @@ class NamespacePath:
     def __init__(self, path: str) -> None:
         self.name = f"network namespace {path}"
         self._path = path
-        self._process = "", b""
+        self._process = "", 0
         """The ID and start time of the process that the path last referred to."""
 
     def open(self) -> int | None:
@@ -63,17 +63,18 @@ class NamespacePath:
             return False
 
     def _reject_reused_pid(self) -> None:
-        if match := re.match(r"/proc/(\d+)/", os.path.realpath(self._path)):
+        match = re.match(r"/proc/(\d+)/", os.path.realpath(self._path))
+        if match and (started := _start_time(match[1])):
             pid = match[1]
-            started = _start_time(match[1])
             if pid == self._process[0] and started != self._process[1]:
                 raise NamespaceError(f"process {pid} has exited, and another process has its ID: restart the sidecar")
             self._process = pid, started
 
 
-def _start_time(pid: str) -> bytes:
-    """Return the field ``starttime`` of proc_pid_stat(5). Raises OSError."""
-    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19]
+def _start_time(pid: str) -> int:
+    """Return when a process started, in clock ticks; 0 if it has exited."""
+    stat = process_stat(int(pid))
+    return stat[1] if stat else 0
 
 
 class Container:
@@ -96,7 +97,7 @@ class Container:
         try:
             self._process = watch_exit(pid)
             # An engine in a VM or on another host reports a process ID that means something else here.
-            if not any(container_id in Path(f"/proc/{pid}/{name}").read_text() for name in ("cgroup", "mountinfo")):
+            if not any(container_id in read_proc(f"/proc/{pid}/{name}") for name in ("cgroup", "mountinfo")):
                 raise NamespaceError(f"process {pid} is not in {self.name}: the container must run on this host")
             return _unless_ours(os.open(f"/proc/{pid}/ns/net", os.O_RDONLY), self.name)
         except PermissionError:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-from pathlib import Path
 
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import note
+from proxy.net.proc import process_strings
 from proxy.transparent.private import PrivateNamespaces
 from proxy.transparent.running import RunningApp, running_apps, select
 
@@ -64,7 +64,7 @@ def _become_owner(app: RunningApp) -> dict[str, str]:
     That user controls the mounts in the namespace, and so the program. It must get neither root's privileges nor the
     secrets in root's environment.
     """
-    entries = os.fsdecode(Path(f"/proc/{app.keeper_pid}/environ").read_bytes()).split("\0")
+    entries = process_strings(app.keeper_pid, "environ")
     os.setgroups(app.groups)
     os.setresgid(app.gid, app.gid, app.gid)
     os.setresuid(app.uid, app.uid, app.uid)

@@ -11,6 +11,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
+from proxy.net.proc import read_proc
 from proxy.redirect import installed, values
 from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Dns, Inbound, Range, Redirection, render, table_name
@@ -199,7 +200,7 @@ def _require_own_unit(cgroup: str) -> None:
     unit = next((item for item in (path, *path.parents) if item.suffix in (".service", ".scope")), None)
     if unit is None:
         return
-    own = (line.removeprefix("0::/") for line in OWN_CGROUP.read_text().splitlines() if line.startswith("0::/"))
+    own = (line.removeprefix("0::/") for line in read_proc(OWN_CGROUP).splitlines() if line.startswith("0::/"))
     if not any(Path(item).is_relative_to(unit) for item in own):
         raise CliError(
             f"-app-cgroup: the rules would stop matching when systemd restarts {unit.name}, and its calls would then "

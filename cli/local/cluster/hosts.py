@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from cli.api.local_nodes import process_stat
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.ports import listeners
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
@@ -14,6 +13,7 @@ from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from cli.terminal.output import one_line
 from node.waiting import polls
+from proxy.net.proc import process_stat
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow, PartitionedProxy

@@ -7,6 +7,8 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from proxy.net.proc import proc_rows
+
 if TYPE_CHECKING:
     from node.config.consul.host import Host, Interface
 
@@ -57,15 +59,8 @@ def interfaces() -> list[Interface]:
 
 def _default_interface() -> str:
     """Return the interface with the default route, preferring IPv4; empty if there is none."""
-    rows = [line.split() for line in _lines(ROUTES)[1:]]
+    rows = proc_rows(ROUTES, has_header=True)
     ipv4 = [(int(row[6]), row[0]) for row in rows if row[1] == row[7] == "00000000"]
-    rows = [line.split() for line in _lines(IPV6_ROUTES)]
+    rows = proc_rows(IPV6_ROUTES)
     ipv6 = [(int(row[5], 16), row[9]) for row in rows if row[:2] == [_ANY_IPV6, "00"] and row[9] != "lo"]
     return min(ipv4 or ipv6, default=(0, ""))[1]
-
-
-def _lines(file: Path) -> list[str]:
-    try:
-        return file.read_text().splitlines()
-    except OSError:
-        return []

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from node.host.directory import RECORD_VARIABLE, SERVICE_USER, UNIT_RECORDS
+from proxy.net.proc import BOOT_ID
 from raftstate.clock import boot_clock
 
 RUNS_MAX = 20
@@ -25,7 +26,6 @@ ERROR_CHARS_MAX = 600
 RECORD_BYTES_MAX = 16384
 _SECRET = re.compile(r"(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[a-z0-9+/]{22,}={1,2}|lictor-join-\w{22,}")
 """Looks like a token or a key."""
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Run(NamedTuple):
@@ -74,7 +74,7 @@ def _read_run(path: Path) -> Run:
     for line in read_small_file(path).split("\n")[:-1]:
         fields.update(json.loads(line))
     # A boot empties /run. In a container, a unit's sandbox may show another boot ID.
-    if not path.is_relative_to(UNIT_RECORDS) and fields["boot"] != _BOOT_ID.read_text():
+    if not path.is_relative_to(UNIT_RECORDS) and fields["boot"] != BOOT_ID.read_text():
         raise ValueError("the record is from an earlier boot")
     error = str(fields.get("error", ""))
     token_file = str(fields.get("token_file", ""))
@@ -159,7 +159,7 @@ class Recorder:
             if path.is_relative_to(UNIT_RECORDS):
                 _share_with_agent(self._descriptor)
             self._path = path
-            self._write(boot=_BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready, pid=os.getpid())
+            self._write(boot=BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready, pid=os.getpid())
             forget(folder, keep=RUNS_MAX)
 
     def uses_token_file(self, path: str) -> None:

@@ -24,6 +24,7 @@ from node.host.process_state.status import (
     ProcessStatus,
 )
 from node.host.process_state.unit_states import UnitState, read_units
+from proxy.net.proc import process_stat
 from raftstate.clock import boot_clock
 
 CommandCheck = Callable[[Sequence[str]], str]
@@ -112,9 +113,8 @@ def status_of(name: str, runs: Sequence[Run], unit: UnitState | None, last_exit:
 
 def _is_frozen(run: Run) -> bool:
     """Whether a signal has stopped a run, which it cannot record itself."""
-    with suppress(OSError):
-        return run.is_alive and Path(f"/proc/{run.pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
-    return False
+    stat = process_stat(run.pid) if run.is_alive else None
+    return stat is not None and stat[0] == "T"
 
 
 def _last_exit(folder: Path) -> str:

@@ -8,6 +8,8 @@ import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from proxy.net.proc import process_strings
+
 _PROPERTIES = (
     "Id,LoadState,ActiveState,SubState,UnitFileState,Result,ExecMainStatus,MainPID,Job,WantedBy,RequiredBy,BoundBy,"
     "ExecStart,Environment,EnvironmentFiles"
@@ -96,10 +98,10 @@ class UnitState:
     def runs(self, command: list[str]) -> bool:
         """Whether its process was started with the arguments of this command line."""
         try:
-            running = Path(f"/proc/{self['MainPID']}/cmdline").read_text(errors="replace")
+            running = process_strings(self["MainPID"], "cmdline")
         except OSError:
             return False
-        return " ".join(running.split("\0")).strip().endswith(" ".join(command[1:]))
+        return " ".join(running).strip().endswith(" ".join(command[1:]))
 
 
 def _expand(word: str, variables: Mapping[str, str]) -> list[str]:

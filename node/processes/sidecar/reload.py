@@ -8,17 +8,16 @@ starts, and sends `SUCCEEDED` once it has taken over.
 from __future__ import annotations
 
 import os
-import re
 import signal
 import sys
 from functools import cache
-from pathlib import Path
 
 from node.host.reload import SUCCEEDED, ReloadReport, signal_and_wait
 from node.host.service_manager import take_ownership_of_sockets
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.successor import PREDECESSOR_VARIABLE, READY_TIMEOUT_S, get_predecessor
 from proxy.logs.console import note
+from proxy.net.proc import process_status
 from raftstate.user_errors import UserFacingError
 
 
@@ -33,8 +32,8 @@ def reload(pid: int) -> None:
 
 def _handles_reload(pid: int) -> bool:
     """Whether a process catches SIGUSR2, which would otherwise kill it."""
-    mask = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
-    return mask is not None and bool(int(mask[1], 16) >> (signal.SIGUSR2 - 1) & 1)
+    mask = process_status(pid).get("SigCgt")
+    return mask is not None and bool(int(mask[0], 16) >> (signal.SIGUSR2 - 1) & 1)
 
 
 def main() -> int:

@@ -17,6 +17,7 @@ from cli.terminal.input.files import read_text
 from node.host.host_tokens import file_name_problem
 from node.host.systemctl import running_services
 from node.host.users import User
+from proxy.net.proc import process_status
 
 MANUAL_ADVICE = "Use your own commands instead: see docs/tasks/migrate-without-systemd.md"
 _SHELLS = ("sh", "bash", "dash")
@@ -73,8 +74,7 @@ def _ports_of(process: psutil.Process) -> tuple[int, ...]:
 
 
 def _user_of(process: psutil.Process) -> User:
-    status = Path(f"/proc/{process.pid}/status").read_text()
-    groups = status.partition("\nGroups:")[2].partition("\n")[0].split()
+    groups = process_status(process.pid)["Groups"]
     return User(process.uids().effective, process.gids().effective, tuple(map(int, groups)))
 
 

@@ -9,9 +9,10 @@ import pytest
 
 from cli.api import local_nodes
 from cli.api.client import Api
-from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address, process_stat
+from cli.api.local_nodes import ADDRESSES_FILE, DIR_VARIABLE, advice_if_dead, node_address
 from cli.errors import UserFacingError
 from cli.terminal.flags import Args
+from proxy.net.proc import process_stat
 
 ADDRESSES = {"client-1": "127.0.0.1:8500", "server-1": "127.0.0.1:8520"}
 

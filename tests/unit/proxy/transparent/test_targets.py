@@ -43,7 +43,7 @@ def test_a_reused_process_id_is_not_followed(monkeypatch: pytest.MonkeyPatch, tm
     target = targets.NamespacePath(str(link))
     for _ in range(2):
         os.close(target.open())
-    monkeypatch.setattr(targets, "_start_time", lambda pid: b"later")
+    monkeypatch.setattr(targets, "_start_time", lambda pid: -1)
     with pytest.raises(UserFacingError, match="another process has its ID"):
         target.open()
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli.api.local_nodes import process_stat
 from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.edits import digests
 from cli.local.cluster.layout import Layout
@@ -23,6 +22,7 @@ from cli.main import main
 from node.config.local_cluster import Placement
 from node.config.state_ownership import open_data_dir
 from node.host.data_dir import DataDir
+from proxy.net.proc import process_stat
 
 
 def project(folder, placement=None):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.api import local_nodes
-from cli.api.local_nodes import process_stat, resolve_address
+from cli.api.local_nodes import resolve_address
 from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan
 from cli.local.cluster.processes import Process
@@ -18,6 +18,7 @@ from cli.local.cluster.user_config import adopt, new_placement
 from cli.main import main
 from node.host.directory import HostDirectory
 from node.processes.startup.installation import ClusterFile
+from proxy.net.proc import process_stat
 
 FILE = Path("cluster.toml")
 SERVICES = '[services.api]\ncommand = "serve"\nport = 8080\nreplicas = 2\n[services.db]\nport = 5432\n'

@@ -1,0 +1,51 @@
+"""Reads ``/proc``. Names of processes, paths and interfaces are any bytes, so text is decoded as file names are."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+TCP_TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
+TCP_LISTEN = "0A"
+"""The state of a listening socket in those tables. The kernel lists such sockets before all connections."""
+
+
+def read_proc(path: str | Path) -> str:
+    """Return the text of a file. Raises OSError."""
+    return os.fsdecode(Path(path).read_bytes())
+
+
+def proc_rows(path: str | Path, *, has_header: bool = False) -> Iterator[list[str]]:
+    """Yield the columns of each row of a table, reading only as far as needed; nothing if it is unreadable."""
+    with suppress(OSError), open(path, "rb") as lines:
+        if has_header:
+            lines.readline()
+        yield from (os.fsdecode(line).split() for line in lines)
+
+
+def process_ids() -> list[int]:
+    """Return the IDs of all visible processes."""
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()] if os.path.isdir("/proc") else []
+
+
+def process_stat(pid: int) -> tuple[str, int] | None:
+    """Return (state letter, start time in clock ticks since boot), or None when there is no such process."""
+    try:
+        fields = read_proc(f"/proc/{pid}/stat").rpartition(")")[2].split()  # the name may contain parentheses
+    except OSError:
+        return None
+    return fields[0], int(fields[19])
+
+
+def process_status(pid: int) -> dict[str, list[str]]:
+    """Return the words of each field of proc_pid_status(5). Raises OSError."""
+    fields = (line.partition(":") for line in read_proc(f"/proc/{pid}/status").split("\n"))
+    return {key: value.split() for key, _, value in fields}
+
+
+def process_strings(pid: int | str, name: str) -> list[str]:
+    """Return the items of ``cmdline`` or ``environ``, and a last one that is usually empty. Raises OSError."""
+    return read_proc(f"/proc/{pid}/{name}").split("\0")
