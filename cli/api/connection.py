@@ -16,6 +16,7 @@ from cli.terminal.flags import Args, Flag, go_bool
 from node.api.client.tls_settings import TlsSettings
 from node.host.text_files import NotText, read_text
 from raftstate.model.reason_codes import PERMISSION_DENIED
+from raftstate.model.values.address import split_host_port
 
 AGENT = "agent"
 """The help group of the flags below, which every command that contacts an agent accepts."""
@@ -71,14 +72,6 @@ def _bool_variable(suffix: str, *, default: bool) -> bool:
         return go_bool(text)
     except ValueError:
         raise UsageError(f"{name} must be true or false, not {text!r}") from None
-
-
-def _without_port(name: str) -> str:
-    host, colon, port = name.rpartition(":")
-    is_bare_ipv6 = ":" in host and "[" not in host
-    if colon and port.isdigit() and not is_bare_ipv6:
-        return host.strip("[]")
-    return name.strip("[]")
 
 
 def wants_https() -> bool:
@@ -176,6 +169,6 @@ def tls_settings(args: Args) -> TlsSettings:
         setting(args, "ca-path"),
         setting(args, "client-cert"),
         setting(args, "client-key"),
-        _without_port(setting(args, "tls-server-name")),
+        split_host_port(setting(args, "tls-server-name"), 0)[0],
         _bool_variable("HTTP_SSL_VERIFY", default=True),
     )

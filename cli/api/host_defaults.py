@@ -10,6 +10,7 @@ from pathlib import Path
 from node.host.directory import DATA_DIR, HostDirectory
 from node.host.host_socket import socket_address
 from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows
+from raftstate.model.values.address import partition_address
 
 DATA_DIR_VARIABLE = "LICTOR_DATA_DIR"
 TOKEN_VARIABLE = "LICTOR_DEFAULT_TOKEN_FILE"  # noqa: S105 - a name
@@ -67,7 +68,7 @@ def _is_listening(path: str) -> bool:
 
 def _port_owners(address: str) -> set[int]:
     """Return the users that listen on the port of a TCP address."""
-    port = address.rpartition(":")[2]
+    port = partition_address(address)[1]
     rows = (row for table in TCP_TABLES for row in proc_rows(table, has_header=True) if row[3] == TCP_LISTEN)
     return {int(row[7]) for row in rows if str(int(row[1][-4:], 16)) == port}
 

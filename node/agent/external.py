@@ -188,7 +188,7 @@ class ExternalChecker:
         if assigned.check.check_id == NODE_HEALTH:
             return CheckDefinition(check_id=NODE_HEALTH, interval=10.0), ping_probe(assigned.address, resolve)
         definition = definition_of(assigned.check)
-        if problem := definition.problem(scripts_enabled=False):
+        if problem := definition.problem(scripts_enabled=False, is_stored=True):
             raise ValueError(problem)
         probe = probe_for(definition, resolve)
         assert probe is not None, "servers only assign periodic checks"

@@ -40,11 +40,3 @@ def connection_error(host: str, port: int, timeout_s: float) -> OSError | None:
     except OSError as error:
         return error
     return None
-
-
-def split_address(address: str, port: int) -> tuple[str, int]:
-    """Return host and port of ``HOST``, ``HOST:PORT`` or an IPv6 address with or without brackets."""
-    host, colon, port_text = address.rpartition(":")
-    if colon and port_text.isdigit() and (":" not in host or host.startswith("[")):
-        return host.strip("[]"), int(port_text)
-    return address.strip("[]"), port

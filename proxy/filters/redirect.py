@@ -11,6 +11,7 @@ from proxy.http.rewrite import rewrite_target
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import REDIRECT, LocalReply
 from raftstate.model.proxy.plan import Redirect
+from raftstate.model.values.address import partition_address
 
 
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
@@ -19,18 +20,14 @@ def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
     ``host`` is the request's host, with an optional port. A change of scheme selects that scheme's default port,
     unless the redirect specifies a port.
     """
-    name, port = _split_port(host.decode("latin-1"))
+    authority = host.decode("latin-1")
+    port = partition_address(authority)[1]
+    name = authority.removesuffix(f":{port}")  # an IPv6 address keeps its brackets
     old_scheme = scheme.decode()
     new_scheme = to.scheme or old_scheme
     new_port = str(to.port) if to.port else port if new_scheme == old_scheme else ""
     base_url = f"{new_scheme}://{to.hostname or name}{_port_suffix(new_scheme, new_port)}"
     return base_url + (target.decode("latin-1") if target.startswith(b"/") else "/")
-
-
-def _split_port(host: str) -> tuple[str, str]:
-    """Split a host into its name and port. An IPv6 address keeps its brackets."""
-    name, colon, port = host.rpartition(":")
-    return (name, port) if colon and not port.endswith("]") else (host, "")
 
 
 def _port_suffix(scheme: str, port: str) -> str:

@@ -6,7 +6,7 @@ import ipaddress
 from functools import cache
 from typing import NamedTuple
 
-from raftstate.model.values.address import is_ip
+from raftstate.model.values.address import is_ip, split_host_port
 
 LOOPBACK = "localhost,127.0.0.0/8,::1"
 """These hosts always bypass the forward proxy, which would otherwise connect to its own loopback interface."""
@@ -44,12 +44,9 @@ def split_list(text: str) -> list[str]:
 
 def parse_bypass(item: str) -> Bypass:
     """Parse one item. Raises ValueError."""
-    host, port = item, 0
-    before, colon, after = item.rpartition(":")
-    if colon and after.isdecimal() and (":" not in before or before.endswith("]")):
-        host, port = before, int(after)
+    host, port = split_host_port(item, 0)
     try:
-        return Bypass(ipaddress.ip_network(host.strip("[]"), strict=False), port)
+        return Bypass(ipaddress.ip_network(host, strict=False), port)
     except ValueError:
         domain = host.removeprefix("*.").strip(".")
     if domain != "*" and not all(label.replace("-", "").replace("_", "").isalnum() for label in domain.split(".")):

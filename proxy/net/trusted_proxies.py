@@ -11,18 +11,16 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Sequence
 
+from raftstate.model.values.address import partition_address
+
 _CACHE_MAX = 4096
 
 
 def normalize_address(text: str) -> str:
     """Normalize an address as proxies write it (optionally with a port, or IPv4-mapped); empty if invalid."""
-    text = text.strip().strip('"')
-    if text.startswith("["):
-        text = text[1:].partition("]")[0]
-    elif text.count(":") == 1:
-        text = text.partition(":")[0]
+    host, _ = partition_address(text.strip().strip('"'))
     try:
-        address = ipaddress.ip_address(text.partition("%")[0])
+        address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
         return ""
     return str(getattr(address, "ipv4_mapped", None) or address)

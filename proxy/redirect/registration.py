@@ -8,6 +8,7 @@ from typing import Any
 
 from raftstate.model.proxy.settings import resolve_settings, settings_of
 from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT, TRANSPARENT
+from raftstate.model.values.address import partition_address
 
 _METRICS_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
 
@@ -38,7 +39,7 @@ def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_ports: Ite
     settings = resolve_settings(config)
     plaintext = [
         *(path.get("ListenerPort") for path in first("Expose", "Paths") or ()),
-        *(str(config.get(name, "")).rpartition(":")[2] for name in _METRICS_SETTINGS),
+        *(partition_address(str(config.get(name, "")), has_port=True)[1] for name in _METRICS_SETTINGS),
     ]
     local_ports = (
         row["Proxy"].get("LocalServicePort"),

@@ -17,6 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from proxy.config.configuration import Configuration
 from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.values.address import partition_address
 from raftstate.model.wire import to_json
 
 log = logging.getLogger("lictor.proxy.admin")
@@ -38,7 +39,7 @@ PAGES = {
     "GET /config_dump": "the configuration from the agent, without keys",
     "POST /drain?timeout_s=N": f"stop accepting calls; exit when active ones end, or after {DRAIN_TIMEOUT_S:g} s",
 }
-_LOOPBACK = frozenset({"127.0.0.1", "localhost", "[::1]"})
+_LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 REDACTED = "<redacted>"
 
 
@@ -184,7 +185,7 @@ async def _only_loopback_names(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
     """Accept only loopback hostnames, to prevent DNS rebinding by a web page whose name resolves to loopback."""
-    name = request.host.rpartition(":")[0] if ":" in request.host.rpartition("]")[2] else request.host
+    name = partition_address(request.host)[0]
     if name not in _LOOPBACK or "Origin" in request.headers:
         return web.Response(status=403, text="the admin endpoint accepts only loopback hostnames\n")
     return await handler(request)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from raftstate.errors import RaftError
+from raftstate.model.values.address import partition_address
 from raftstate.raft.messages import AppendEntries, InstallSnapshot
 
 log = logging.getLogger(__name__)
@@ -60,10 +61,10 @@ def with_length(frame: bytes) -> bytes:
 
 def server_address(text: str) -> tuple[str, int]:
     """Split host:port; IPv6 in brackets. Raises RaftError."""
-    host, colon, port = text.rpartition(":")
-    if not colon or not host or not port.isdecimal() or not 0 < int(port) < 65536:
+    host, port = partition_address(text, has_port=True)
+    if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise RaftError(f"server address {text!r} is not host:port: correct it in the cluster's configuration")
-    return host.removeprefix("[").removesuffix("]"), int(port)
+    return host, int(port)
 
 
 class Sender(asyncio.Protocol):

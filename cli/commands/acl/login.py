@@ -16,6 +16,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.output_files import write_secret
+from raftstate.model.values.address import host_port, parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import TokenRow
@@ -108,15 +109,20 @@ class _CallbackHandler(BaseHTTPRequestHandler):
 
 
 def _login_with_oidc(args: Args, api: Api) -> TokenRow:
-    host, _, port = args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS).rpartition(":")
-    if not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
+    try:
+        host, port = parse_address(args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS))
+    except ValueError:
+        host = ""
+    if not host:
         raise UsageError(
             f"lictor login: -oidc-callback-listen-addr must be HOST:PORT, such as {DEFAULT_CALLBACK_ADDRESS}"
         )
     try:
-        server = _CallbackServer(host, int(port))
+        server = _CallbackServer(host, port)
     except OSError as error:
-        raise CliError(f"cannot listen on {host}:{port}: {error.strerror}; see -oidc-callback-listen-addr") from None
+        raise CliError(
+            f"cannot listen on {host_port(host, port)}: {error.strerror}; see -oidc-callback-listen-addr"
+        ) from None
     with server:
         nonce = secrets.token_urlsafe(24)
         method = args.text("method")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -19,6 +20,7 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
+from raftstate.model.values.address import parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import PairTraffic
@@ -98,13 +100,11 @@ def definition_from_flags(args: Args) -> dict[str, Any]:
 
 
 def _address(text: str) -> dict[str, Any]:
-    host, colon, number = text.rpartition(":")
-    try:
-        if not colon or not host:
-            raise ValueError
-        return {"Address": host.strip("[]"), "Port": port(number)}
-    except ValueError:
-        raise UsageError(f"flag -tagged-address must be NAME=HOST:PORT, not {text!r}") from None
+    with suppress(ValueError):
+        host, number = parse_address(text)
+        if host:
+            return {"Address": host, "Port": number}
+    raise UsageError(f"flag -tagged-address must be NAME=HOST:PORT, not {text!r}")
 
 
 @commands.add(

@@ -15,7 +15,7 @@ from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pl
 from cli.terminal.output import name_list
 from raftstate.model.rows.catalog import NODE_WARNING
 from raftstate.model.rows.new_defaults import undecided
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, partition_address
 
 if TYPE_CHECKING:
     from cli.commands.observe.overview import Status
@@ -179,7 +179,7 @@ def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:
             SEE_STATUS,
         )
     for (address, text), nodes in closed_ports.items():
-        port = address.rpartition(":")[2]
+        port = partition_address(address, has_port=True)[1]
         hint = f"if its sidecar is running, open TCP port {port} to the other hosts; sidecars use 20000 and up"
         yield Finding(
             "sidecar ports", FAILED, f"{name_list(sorted(set(nodes)))} cannot reach {address}: {text}", hint

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -55,7 +55,7 @@ from node.processes.sidecar.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
 from raftstate.model.proxy.local_sidecars import PortClaim
 from raftstate.model.rows.catalog import SIDECAR_CHECK
-from raftstate.model.values.address import LOOPBACK, is_ip
+from raftstate.model.values.address import LOOPBACK, is_ip, parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow
@@ -216,11 +216,11 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
     """Parse ``-metrics-addr`` into an IP address and a port."""
     if not text:
         return None
-    host, _, number = text.rpartition(":")
-    host = host.strip("[]")
-    if not is_ip(host) or not number.isdigit() or not 0 < int(number) < 65536:
-        raise UsageError(f"lictor connect: -metrics-addr {text!r}: expected IP:PORT, such as 0.0.0.0:20200")
-    return host, int(number)
+    with suppress(ValueError):
+        host, number = parse_address(text)
+        if is_ip(host) and number:
+            return host, number
+    raise UsageError(f"lictor connect: -metrics-addr {text!r}: expected IP:PORT, such as 0.0.0.0:20200")
 
 
 @commands.add(

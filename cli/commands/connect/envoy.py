@@ -7,6 +7,7 @@ import os
 import shutil
 import socket
 from collections.abc import Container
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -32,7 +33,7 @@ from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstream
 from raftstate.model.proxy.envoy_keys import ignored_key_warnings
 from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
-from raftstate.model.values.address import LOOPBACK, is_ip
+from raftstate.model.values.address import LOOPBACK, is_ip, parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow, ProxyRow
@@ -109,15 +110,14 @@ def grpc_address(api: ApiClient, flag_value: str, *, tls: bool = False) -> tuple
         if flag_value.startswith("unix://"):
             return flag_value.removeprefix("unix://")
         scheme, _, rest = flag_value.rpartition("://")
-        host, colon, number = rest.rstrip("/").rpartition(":")
         if scheme not in ("", "http", "https"):
             raise UsageError(f"-grpc-addr {flag_value!r}: expected HOST:PORT, https://HOST:PORT or unix://PATH")
-        if not colon:
-            host = rest
-            number = str(GRPC_PORT)
-        if not number.isdigit() or not 0 < int(number) < 65536:
-            raise UsageError(f"-grpc-addr {flag_value!r}: expected HOST:PORT")
-        return host.strip("[]") or LOOPBACK, int(number)
+        rest = rest.rstrip("/")
+        with suppress(ValueError):
+            host, number = parse_address(rest, None if ":" in rest and not rest.endswith("]") else GRPC_PORT)
+            if number:
+                return host or LOOPBACK, number
+        raise UsageError(f"-grpc-addr {flag_value!r}: expected HOST:PORT")
     try:
         agent = api.agent.info().fetch()
     except Rejected as error:
@@ -322,16 +322,21 @@ def _reserve(host: str, number: int, *, was_own: bool = False) -> bool:
     return True
 
 
+def _admin_bind(text: str) -> tuple[str, int]:
+    with suppress(ValueError):
+        name, number = parse_address(text if ":" in text else f":{text}")
+        host = LOOPBACK if name in ("", "localhost") else name
+        if is_ip(host):
+            return host, number
+    raise UsageError(f"-admin-bind {text!r}: expected IP:PORT, or localhost:PORT")
+
+
 def _admin(args: Args, *, fixed_port: bool) -> Admin:
     """Return the admin endpoint from the flags. With ``fixed_port``, the port is chosen before Envoy starts."""
     host = LOOPBACK
     number = args.number("admin-port")
     if bind := args.text("admin-bind"):
-        name, _, text = bind.rpartition(":")
-        host = LOOPBACK if name in ("", "localhost") else name.strip("[]")
-        if not is_ip(host) or not text.isdigit() or int(text) > 65535:
-            raise UsageError(f"-admin-bind {bind!r}: expected IP:PORT, or localhost:PORT")
-        number = int(text)
+        host, number = _admin_bind(bind)
     picks_port = fixed_port and not number
     if picks_port:
         number = free_port(host, ADMIN_PORT)

@@ -15,8 +15,8 @@ from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.mesh_gateway import (
     EXPOSE_SERVERS_NOTE,
     MeshAddresses,
+    gateway_address,
     listen_addresses,
-    parse_address,
     parse_binds,
     with_addresses,
 )
@@ -242,7 +242,7 @@ def _check_mesh_flags(args: Args, name: str, kind: str) -> None:
 def _mesh_addresses(args: Args, address: Address) -> MeshAddresses:
     if address.bind_host and not is_ip(address.bind_host):
         raise UsageError(f"-bind-address {address.bind_host!r}: expected an IP address")
-    wan = parse_address(args.text("wan-address"), "-wan-address") if args.given("wan-address") else None
+    wan = gateway_address(args.text("wan-address"), "-wan-address") if args.given("wan-address") else None
     return MeshAddresses(wan, {"default": (address.bind_host, 0)} if address.bind_host else address.mesh_binds)
 
 
@@ -293,7 +293,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
         return 0
     if args.boolean("expose-servers") and kind == KIND_MESH_GATEWAY:
         note(EXPOSE_SERVERS_NOTE)
-    host, number = parse_address(args.text("address"), "-address")
+    host, number = gateway_address(args.text("address"), "-address")
     binds = parse_binds(args.texts("bind-address"))
     bind_hosts = {bind_host for bind_host, _ in binds.values()}
     if kind == KIND_MESH_GATEWAY:

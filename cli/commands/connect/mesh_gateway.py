@@ -12,7 +12,7 @@ from cli.commands.connect.gateway_bootstrap import BIND_ADDRESSES, NO_DEFAULT_BI
 from cli.errors import CliError, UsageError
 from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.rows.mesh_gateway import DEFAULT_PORT, HostPort
-from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address
+from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address, parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow
@@ -34,14 +34,14 @@ class MeshAddresses(NamedTuple):
     """By name. Port 0 stands for the registered port."""
 
 
-def parse_address(text: str, flag: str) -> HostPort:
+def gateway_address(text: str, flag: str) -> HostPort:
     """Parse ``HOST``, ``HOST:PORT`` or ``:PORT``, where the host may be a go-sockaddr template. Raises UsageError."""
     if "{{" in text:
         text = _expand(text, flag)
-    host, number = (text, "") if is_ip(text) or ":" not in text or text.endswith("]") else text.rsplit(":", 1)
-    if number and not (number.isascii() and number.isdigit() and len(number) <= 5 and int(number) <= 65535):
-        raise UsageError(f"{flag} {text!r}: expected HOST:PORT, with a port from 1 to 65535")
-    return host.strip("[]"), int(number or 0)
+    try:
+        return parse_address(text, 0)
+    except ValueError:
+        raise UsageError(f"{flag} {text!r}: expected HOST:PORT, with a port from 1 to 65535") from None
 
 
 def _expand(text: str, flag: str) -> str:
@@ -59,7 +59,7 @@ def parse_binds(texts: Sequence[str]) -> dict[str, HostPort]:
     binds = {}
     for text in texts:
         name, _, address = text.partition("=")
-        host, number = parse_address(address, "-bind-address")
+        host, number = gateway_address(address, "-bind-address")
         if not (name and address and is_ip(host or "0.0.0.0")):
             raise UsageError(f"-bind-address {text!r}: expected NAME=IP:PORT")
         binds[name] = host or "0.0.0.0", number

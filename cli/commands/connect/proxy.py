@@ -12,13 +12,13 @@ from typing import Any
 from cli.api.client import API_FLAGS, Api
 from cli.commands.connect.serving import apply_log_format
 from cli.errors import UsageError, UserFacingError
-from cli.terminal.flags import Args, port
+from cli.terminal.flags import Args
 from cli.terminal.output import note
 from node.host.temporary import temporary_directory
 from node.processes.sidecar.registered import fetch_registration
 from node.processes.sidecar.startup import RetryingApi
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
-from raftstate.model.values.address import LOOPBACK
+from raftstate.model.values.address import LOOPBACK, parse_address
 
 
 def entry_from_flags(args: Args) -> dict[str, Any]:
@@ -30,20 +30,18 @@ def entry_from_flags(args: Args) -> dict[str, Any]:
         entry["app_address"], entry["port"] = _address("service-addr", args.text("service-addr"))
     if args.given("listen"):
         host, entry["public_port"] = _address("listen", args.text("listen"))
-        if args.text("listen").rpartition(":")[0]:
+        if parse_address(args.text("listen"))[0]:
             entry["public_address"] = host
     entry["upstreams"] = [_upstream(text) for text in args.texts("upstream")]
     return entry
 
 
 def _address(flag: str, text: str) -> tuple[str, int]:
-    host, colon, number = text.rpartition(":")
     try:
-        if not colon:
-            raise ValueError
-        return LOOPBACK if host in ("", "localhost") else host.strip("[]"), port(number)
+        host, number = parse_address(text)
     except ValueError:
         raise UsageError(f"lictor connect proxy: -{flag} must be HOST:PORT, not {text!r}") from None
+    return LOOPBACK if host in ("", "localhost") else host, number
 
 
 def _upstream(text: str) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from cli.terminal.output import called_as_consul, echo, note, print_table
 from cli.terminal.rows import print_if_json
 from node.api.client.errors import ApiError
 from node.waiting import wait_until
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, split_host_port
 
 if TYPE_CHECKING:
     from node.api.client.results import MemberRow
@@ -255,9 +255,8 @@ def _wait_for_leader(api: Api) -> None:
 
 def _resolve(address: str) -> set[str]:
     """Return the IP addresses of HOST or HOST:PORT. Raises UserFacingError."""
-    host = address.rpartition(":")[0] if re.fullmatch(r"\[.*\]:\d+|[^:]+:\d+", address) else address
     try:
-        entries = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)
+        entries = socket.getaddrinfo(split_host_port(address, 0)[0], None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise CliError(f"cannot resolve {address!r}: {error}") from None
     return {str(entry[4][0]) for entry in entries}

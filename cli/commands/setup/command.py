@@ -39,7 +39,6 @@ from node.config.settings import RPC_PORT, SERVER, ClusterConfig, NodeConfig
 from node.config.state_ownership import load_config_of, states_in
 from node.config.toml_text import toml_of
 from node.errors import ClonedHost, PkiError
-from node.host.addresses import split_address
 from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
@@ -65,7 +64,7 @@ from node.security.tls.certificates import ensure_local_pki, require_node
 from node.security.tls.join_tokens import JoinToken, parse_token
 from node.server.membership import new_cluster
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, split_host_port
 
 SERVERS_MIN = 3
 _PORTS = ("rpc-port", "http-port", "dns-port")
@@ -285,7 +284,7 @@ def _given_servers(args: Args) -> list[str]:
         if not is_source(entry):
             servers.append(entry)
         elif found := asyncio.run(look_up(parse_source(entry), os.environ)):
-            servers += [host_port(*split_address(address, RPC_PORT)) for address in found]
+            servers += [host_port(*split_host_port(address, RPC_PORT)) for address in found]
         else:
             note(f"Note: auto-join with {describe(entry)} found no addresses")
     server_addresses(servers)
@@ -355,7 +354,7 @@ def _join(args: Args, servers: list[str], token_text: Callable[[], str], directo
     addresses = server_addresses(servers)
     settings = _ports(args) | ({"advertise_address": args.text("bind")} if args.given("bind") else {})
     if is_rejoin:  # a host that cannot join keeps its state and its processes
-        asyncio.run(verify_token(server_addresses(dict.fromkeys((*servers, *token.servers))), token))
+        asyncio.run(verify_token(server_addresses(dict.fromkeys((*servers, *token.servers)), is_stored=True), token))
     if isinstance(supervisor_of(directory), Systemd):  # fail before the token is used
         _configure_unit(directory, _node_name(args))
     if is_rejoin:

@@ -133,7 +133,7 @@ def _agent_status(directory: Path) -> MeshStatus | None:
 
 
 def _is_known_at(addresses: Iterable[str], token: JoinToken) -> bool:
-    servers = server_addresses(addresses)
+    servers = server_addresses(addresses, is_stored=True)
     with suppress(NodeError):
         asyncio.run(verify_token(servers, token, PROBE_S))
         return True
@@ -144,7 +144,7 @@ def _states_at(addresses: Iterable[str], context: ssl.SSLContext, config: Cluste
     """Return the states of the servers that respond."""
     probes = (
         probe_server("", host_port(*item), context, config.datacenter, PROBE_S)
-        for item in server_addresses(addresses)
+        for item in server_addresses(addresses, is_stored=True)
     )
     return {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
 

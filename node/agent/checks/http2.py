@@ -19,7 +19,7 @@ import h2.exceptions
 from node.agent.checks.connections import CheckTls, open_connection
 from node.agent.checks.resolving import Resolve
 from node.agent.checks.runner import DEFAULT_TIMEOUT_S, USER_AGENT, CheckResult, Probe
-from node.config.definitions.check_targets import split_host_port
+from node.config.definitions.check_targets import parse_target
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING
 from raftstate.model.values.address import host_port
@@ -42,7 +42,7 @@ def http2_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) ->
         use_tls = definition.h2ping_use_tls
 
     async def exchange(offered: CheckTls) -> CheckResult:
-        host, port = split_host_port(target)
+        host, port = parse_target(target)
         context = offered.context(definition, "h2") if use_tls else None
         async with open_connection(resolve, host, port, context, definition.tls_server_name) as connection:
             session = _Session(*connection)

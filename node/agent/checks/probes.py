@@ -16,7 +16,7 @@ from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, all_addresses, connect_first
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, USER_AGENT, CheckResult, Probe
 from node.agent.checks.tail import Tail
-from node.config.definitions.check_targets import split_host_port
+from node.config.definitions.check_targets import parse_target
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.host.datagrams import connect_udp
 from node.host.process_group import run_in_group
@@ -61,7 +61,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) -> P
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
 
     async def handshake(offered: CheckTls) -> None:
-        host, port = split_host_port(definition.tcp)
+        host, port = parse_target(definition.tcp)
         async with open_connection(resolve, host, port, offered.context(definition), definition.tls_server_name):
             pass
 
@@ -69,7 +69,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve, tls: CheckTls) -> P
         if definition.tcp_use_tls:
             await tls.attempt(handshake)
         else:
-            host, port = split_host_port(definition.tcp)
+            host, port = parse_target(definition.tcp)
             await connect_first(resolve, host, lambda item: probe_port(item, port, SOCKET_FACTORY.get()))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
@@ -88,7 +88,7 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> 
     """Send a datagram; only an ICMP error fails the check."""
 
     async def probe() -> CheckResult:
-        host, port = split_host_port(definition.udp)
+        host, port = parse_target(definition.udp)
         loop = asyncio.get_running_loop()
         with await connect_udp((await resolve(host))[0], port, SOCKET_FACTORY.get()) as sock:
             await loop.sock_sendall(sock, b"lictor health check")

@@ -19,6 +19,7 @@ from raftstate.model.proxy.transparent import CLUSTER_IP, MeshService, parse_ups
 from raftstate.model.rows.catalog import Upstream
 from raftstate.model.rows.kubernetes import RoutedPod, TargetPort
 from raftstate.model.rows.ports import numbered_port
+from raftstate.model.values.address import partition_address
 
 Entry = Mapping[str, Any] | None
 NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
@@ -74,8 +75,7 @@ class RouteFeeds:
                 continue
             instance = parse_upstream_name(name)[1]
             derived, stored = addresses.memo("routes", lambda: _routed_addresses(addresses.typed(MeshService)))
-            host, _, port = instance.removeprefix(CLUSTER_IP).rpartition(":")
-            address = host.strip("[]")
+            address, port = partition_address(instance.removeprefix(CLUSTER_IP), has_port=True)
             if name in before and (address in derived or address not in stored):
                 self._feeds[name] = before.pop(name)
             elif address in derived and port.isdecimal() and len(port) <= 5:

@@ -16,7 +16,7 @@ from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.probes import SidecarProbes
-from node.config.definitions.check_targets import parse_url, split_host_port
+from node.config.definitions.check_targets import parse_target, parse_url
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX, WARNING
 from raftstate.model.values.address import is_loopback
@@ -29,7 +29,7 @@ def target_host(definition: CheckDefinition) -> str:
     if definition.http:
         return parse_url(definition.http).host
     target = definition.tcp or definition.udp or definition.grpc.partition("/")[0] or definition.h2ping
-    return split_host_port(target)[0] if target else ""
+    return parse_target(target)[0] if target else ""
 
 
 def _host_of(definition: CheckDefinition) -> str:

@@ -13,6 +13,7 @@ from node.api.dns.message import Address, addresses_in
 from node.api.dns.response_cache import always_stale, depend_on
 from node.host.datagrams import connect_udp
 from proxy.net.dns_exchange import exchange_tcp, exchange_udp
+from raftstate.model.values.address import split_host_port
 
 log = logging.getLogger("lictor.dns")
 DNS_PORT = 53
@@ -22,7 +23,7 @@ class Recursors:
     """Queries other DNS servers in turn, until one gives a definite answer."""
 
     def __init__(self, servers: Sequence[str], timeout_s: float) -> None:
-        self._servers = [recursor_endpoint(server) for server in servers]
+        self._servers = [split_host_port(server, DNS_PORT) for server in servers]
         self._timeout_s = timeout_s
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
@@ -54,17 +55,6 @@ class Recursors:
         request.header.rd = 1
         reply = await self.forward(request, udp=True)
         return addresses_in(reply) if reply is not None else []
-
-
-def recursor_endpoint(server: str) -> tuple[str, int]:
-    """Return host and port of ``10.0.0.2``, ``10.0.0.2:5353``, ``fd00::2`` or ``[fd00::2]:5353``."""
-    if server.startswith("["):
-        host, _, port = server[1:].partition("]")
-        return host, int(port.lstrip(":") or DNS_PORT)
-    if server.count(":") == 1:
-        host, _, port = server.partition(":")
-        return host, int(port)
-    return server, DNS_PORT
 
 
 async def _query_udp(host: str, port: int, data: bytes) -> bytes:

@@ -38,7 +38,7 @@ from node.security.tls.contexts import ALPN_JOIN, Peer
 from node.security.tls.join_tokens import DATACENTER, JoinToken
 from raftstate.lookups import connect_in_turn, ip_of, resolve
 from raftstate.model.levels import LEVEL
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, parse_address, split_host_port
 
 Address = tuple[str, int]
 T = TypeVar("T")
@@ -182,14 +182,17 @@ def _reject_commands(settings: str) -> None:
         raise NodeError("the server sent settings for this node, which only its own configuration may have")
 
 
-def server_addresses(texts: Iterable[str]) -> list[Address]:
+def server_addresses(texts: Iterable[str], *, is_stored: bool = False) -> list[Address]:
     """Parse the ``HOST:PORT`` of servers. Raises PkiError."""
     addresses = []
     for text in texts:
-        host, _, port = text.rpartition(":")
-        if not host or not (port.isascii() and port.isdigit()) or len(port) > 5 or not 0 < int(port) < 65536:
-            raise PkiError(f"{text[:80]!r} is not a server's HOST:PORT, such as 10.0.0.1:8300")
-        addresses.append((host.strip("[]"), int(port)))
+        try:
+            host, port = split_host_port(text) if is_stored else parse_address(text)
+        except ValueError:
+            host = ""
+        if not host or not 0 < port < 65536:
+            raise PkiError(f"{text[:80]!r} is not a server's HOST:PORT, such as 10.0.0.1:8300 or [fd00::1]:8300")
+        addresses.append((host, port))
     return addresses
 
 

@@ -44,6 +44,7 @@ from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
 from raftstate.lookups import resolve
 from raftstate.model.levels import RAFT_PROTOCOLS
+from raftstate.model.values.address import partition_address
 from raftstate.transport.notice_link import ALPN_NOTICES
 
 log = logging.getLogger("lictor.rpc")
@@ -377,7 +378,7 @@ class Listener:
     def _log_rejection(self, address: str, cause: str, *, recurring: bool = False) -> None:
         text = f"rpc: rejected a connection from {address}: {cause}"
         if recurring or cause.endswith((EXPIRED, BANNED)):  # its node will keep retrying
-            self._recurring_log.warning(f"{address.rpartition(':')[0]} {cause}", text)
+            self._recurring_log.warning(f"{partition_address(address, has_port=True)[0]} {cause}", text)
         else:
             self._rejection_log.warning(text)
 

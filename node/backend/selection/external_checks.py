@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from raftstate.model.values.address import partition_address
 from raftstate.model.values.internal_address import internal_address_kind
 
 CAPABILITIES_META = "lictor-external-checks"
@@ -101,8 +102,7 @@ def required_capabilities(definition: Mapping[str, Any]) -> frozenset[str]:
 def _target_capabilities(target: str) -> frozenset[str]:
     _, slashes, rest = target.partition("://")
     authority = (rest if slashes else target).partition("/")[0].rpartition("@")[2]
-    host = authority.rpartition(":")[0] if authority.count(":") == 1 or "]:" in authority else authority
-    return host_capabilities(host)
+    return host_capabilities(partition_address(authority)[0])
 
 
 @lru_cache(maxsize=16384)

@@ -14,7 +14,7 @@ from node.config.consul.agent import Joining, RpcTls
 from node.config.consul.host import Host, Interfaces
 from node.config.consul.parsed_config import ParsedConfig
 from node.config.settings import is_loopback
-from node.host.addresses import split_address
+from raftstate.model.values.address import split_host_port
 
 KEY_BYTES = (16, 24, 32)
 NEEDS_PROOF = (
@@ -138,4 +138,4 @@ def _is_key(text: str) -> bool:
 
 def _is_loopback_target(address: str) -> bool:
     """Whether ``HOST`` or ``HOST:PORT`` is on loopback."""
-    return is_loopback(split_address(address, 0)[0])
+    return is_loopback(split_host_port(address, 0)[0])

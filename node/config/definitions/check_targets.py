@@ -7,7 +7,7 @@ import socket
 from typing import NamedTuple
 from urllib.parse import quote
 
-from raftstate.model.values.address import without_password
+from raftstate.model.values.address import partition_address, without_password
 
 _URL = re.compile(
     r"(?:(?P<scheme>https?)://)?(?:(?P<user>[^/?#@]*)@)?(?P<host>\[[^\]/?#]+\]|[^/?#:\[\]]*)(?::(?P<port>[^/?#]*))?"
@@ -52,12 +52,12 @@ def parse_url(url: str) -> Target:
     )
 
 
-def split_host_port(target: str) -> tuple[str, int]:
-    """Parse ``host:port``: IPv6 in brackets, the port by number or name. Raises ValueError."""
-    host, colon, port = target.rpartition(":")
-    if not colon:
+def parse_target(target: str) -> tuple[str, int]:
+    """Parse ``host:port``, with the port by number or name. Raises ValueError."""
+    host, port = partition_address(target, has_port=True)
+    if not port:
         raise ValueError(f"{target[:80]!r} is not HOST:PORT")
-    return host.strip("[]") or "127.0.0.1", port_number(port)
+    return host or "127.0.0.1", port_number(port)
 
 
 def port_number(text: str) -> int:

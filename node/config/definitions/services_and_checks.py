@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from node.config.definitions.check_targets import parse_url, split_host_port
+from node.config.definitions.check_targets import parse_target, parse_url
 from node.config.definitions.probe_fields import ProbeFields
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.input.consul_json import Duration
@@ -30,7 +30,7 @@ from raftstate.model.rows.catalog import (
     with_default_ports,
 )
 from raftstate.model.rows.ports import Ports, default_port
-from raftstate.model.values.address import host_port, listen_address, without_password
+from raftstate.model.values.address import host_port, is_ip, listen_address, without_password
 from raftstate.model.values.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.values.durations import format_duration
 from raftstate.model.values.input_warnings import warn, warn_if_lenient
@@ -108,7 +108,7 @@ class CheckDefinition(ProbeFields, frozen=True):
                 continue  # as in Consul, this is accepted, and the check fails because it has no port
             if target:
                 try:
-                    split_host_port(address)
+                    parse_target(address)
                 except ValueError as error:
                     return f"{kind}: {error}"
         return ""
@@ -131,7 +131,15 @@ class CheckDefinition(ProbeFields, frozen=True):
         failure = self._unusable_target() or self._malformed_address()
         return "" if failure and warn_if_lenient(f"{failure}. The check will always fail") else failure
 
-    def problem(self, *, scripts_enabled: bool) -> str:
+    def _ambiguous_address(self) -> str:
+        """Return why the port of the check's address may be the end of an IPv6 address, or an empty string."""
+        for kind, target in self._addresses():
+            if target.count(":") > 1 and is_ip(target.partition("/")[0]):
+                problem = f"{kind}: {target[:80]!r} is not HOST:PORT, with an IPv6 address in brackets"
+                return "" if warn_if_lenient(f"{problem}. Its last part is taken for the port") else problem
+        return ""
+
+    def problem(self, *, scripts_enabled: bool, is_stored: bool = False) -> str:
         """Return why this check cannot be run, or an empty string."""
         kinds = self._type_fields()
         if len(kinds) > 1 and "TTL" in kinds:
@@ -145,6 +153,8 @@ class CheckDefinition(ProbeFields, frozen=True):
         if kinds and kinds[0] not in ("TTL", "Alias") and self.interval <= 0:
             return "Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or GRPC checks"
         if problem := self._target_problem():
+            return problem
+        if not is_stored and (problem := self._ambiguous_address()):
             return problem
         if self.args and not scripts_enabled:
             return SCRIPTS_DISABLED

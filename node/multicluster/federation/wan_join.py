@@ -27,7 +27,6 @@ from node.config.auto_join.resolver import JoinAddresses
 from node.config.settings import is_loopback
 from node.config.trusted_network import ADVICE, trusts_network
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
-from node.host.addresses import split_address
 from node.multicluster.federation import rejoin
 from node.multicluster.federation.links import Links
 from node.multicluster.federation.membership import after_join
@@ -49,6 +48,7 @@ from proxy.net.jobs import rounds
 from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.reason_codes import SECURED
+from raftstate.model.values.address import split_host_port
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import SetLink
 from raftstate.state.replication_tables import replication_state
@@ -233,7 +233,7 @@ class WanJoin:
         """Federate with the datacenter of the server at ``HOST[:PORT]``; return its name. Raises NodeError."""
         self._require_enabled()
         node = self._local.node
-        host, port = split_address(address, node.wan_port or WAN_PORT)
+        host, port = split_host_port(address, node.wan_port or WAN_PORT)
         if not (host and 0 < port < 65536):
             raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
         token = self._own_token(host, token_text)

@@ -111,7 +111,7 @@ class OwnCluster:
             return host_port(host, self._peering_port() or rpc_port)
         node = self.local.server_names().get(server.name, server.name)
         row = self.local.store().services.rows.get((node, SERVER_SERVICE))
-        address = "" if row is None else f"{server.address.rpartition(':')[0]}:{row.meta.get(PEERING_PORT_KEY, '')}"
+        address = "" if row is None else host_port(host, row.meta.get(PEERING_PORT_KEY, ""))
         return address if is_server_address(address) else server.address
 
     def outgoing_gateway(self) -> HostPort | None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftstate.model.rows.ports import port_name_problem
-from raftstate.model.values.address import LOOPBACK, host_port
+from raftstate.model.values.address import LOOPBACK, host_port, partition_address
 from raftstate.model.values.clusters import (
     cluster_name_problem,
     federated_datacenter,
@@ -122,7 +122,7 @@ def environment(upstreams: Mapping[str, str]) -> dict[str, str]:
     for name, address in upstreams.items():
         stem = UpstreamSpec(name).variable
         variables[f"{stem}_ADDR"] = address
-        variables[f"{stem}_PORT"] = address.rpartition(":")[2]
+        variables[f"{stem}_PORT"] = partition_address(address, has_port=True)[1]
     return variables
 
 

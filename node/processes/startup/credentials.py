@@ -28,7 +28,7 @@ class TokenCredential(msgspec.Struct, frozen=True):
     """Returns the servers to try before those in the token. Auto-join may find more at any time."""
 
     async def present(self, node: str) -> Joined:
-        addresses = dict.fromkeys((*self.addresses(), *server_addresses(self.token.servers)))
+        addresses = dict.fromkeys((*self.addresses(), *server_addresses(self.token.servers, is_stored=True)))
         return await join_any(list(addresses), self.token, node)
 
     def is_rejected(self, error: NodeError) -> bool:

@@ -8,11 +8,10 @@ from collections import deque
 from typing import Protocol
 
 from node.config.settings import RPC_PORT, ClusterConfig
-from node.host.addresses import split_address
 from node.host.join_addresses import read_join_addresses
 from node.processes.startup.installation import Installation
 from proxy.net.jobs import rounds
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, split_host_port
 
 POLL_S = 2.0
 JOINED_MAX = 16
@@ -65,11 +64,11 @@ class ServerSearch:
         if self._retry_join is not None:
             entries += await self._retry_join.resolve()
         addresses += await self._installation.servers_at(entries)
-        return [host_port(*split_address(address, RPC_PORT)) for address in addresses if _is_address(address)]
+        return [host_port(*split_host_port(address, RPC_PORT)) for address in addresses if _is_address(address)]
 
 
 def _is_address(text: str) -> bool:
     if not text.isascii():
         return False
-    host, port = split_address(text, RPC_PORT)
+    host, port = split_host_port(text, RPC_PORT)
     return _HOST.fullmatch(host) is not None and 0 < port < 65536

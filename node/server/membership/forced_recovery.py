@@ -19,6 +19,7 @@ from node.host.pipes import is_pipe
 from node.observability.history.archive import HISTORY
 from node.server.membership.rejoin import MarkerDamaged, RejoinMarker, unused_copy_name
 from raftstate.errors import DataDamaged, RaftError, StateMissing
+from raftstate.model.values.address import parse_address
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.salvage import Salvage
 from raftstate.replica.stored_state import StoredState, read_stored_state
@@ -89,6 +90,12 @@ def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) 
             f"{', '.join(unknown) or text!r} is neither a file nor a server in {config.path}, which defines "
             f"{', '.join(servers)}"
         )
+    for peer in peers:
+        try:
+            if peer.address and peer.address not in names:
+                parse_address(peer.address)
+        except ValueError as error:
+            raise Refused(f"{path}: {error}") from None
     return Members.of(Member(peer.id, peer.address or servers[peer.id], not peer.non_voter) for peer in peers)
 
 

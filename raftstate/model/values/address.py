@@ -22,10 +22,41 @@ def host_port(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def split_host_port(address: str) -> tuple[str, int]:
-    """Return the parts of an address that `host_port` has made. Raises ValueError."""
-    host, _, port = address.rpartition(":")
-    return host.removeprefix("[").removesuffix("]"), int(port)
+def partition_address(text: str, *, has_port: bool = False) -> tuple[str, str]:
+    """Return the host of ``HOST[:PORT]`` without brackets, and the port or an empty string. Validates neither.
+
+    An IPv6 address without brackets is taken whole, unless the text is known to have a port.
+    """
+    host, colon, port = text.rpartition(":")
+    is_bare_ipv6 = ":" in host and not host.endswith("]")
+    if not colon or text.endswith("]") or (is_bare_ipv6 and not has_port):
+        return text.strip("[]"), ""
+    return host.strip("[]"), port
+
+
+def split_host_port(address: str, default_port: int | None = None) -> tuple[str, int]:
+    """Return the parts of an address that is stored or was checked before. For new input, use `parse_address`.
+
+    Without ``default_port``, it must end in a port, and needs no brackets. Only then does it raise ValueError.
+    """
+    host, port = partition_address(address, has_port=default_port is None)
+    if default_port is None or port.isdecimal():
+        return host, int(port)
+    return address.strip("[]"), default_port
+
+
+def parse_address(text: str, default_port: int | None = None) -> tuple[str, int]:
+    """Parse a user's ``HOST:PORT``. The host may be empty, and the port 0. Raises ValueError.
+
+    If the whole text is an IPv6 address, it has no port, which is an error without ``default_port``.
+    """
+    host, port = partition_address(text, has_port=not is_ip(text))
+    if text.count("[") == text.count("]") and (":" not in host or is_ip(host)):
+        if not port and default_port is not None:
+            return host, default_port
+        if port.isascii() and port.isdigit() and len(port) <= 5 and int(port) < 65536:
+            return host, int(port)
+    raise ValueError(f"{text[:80]!r} is not HOST:PORT, with an IPv6 address in brackets")
 
 
 def listen_address(bind_address: str, registered: str, node_address: str) -> str:

@@ -12,9 +12,10 @@ from cli.commands.setup.dns.configuration import Files, Forwarding, Resolver
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
-from node.api.dns.recursion import DNS_PORT, recursor_endpoint
+from node.api.dns.recursion import DNS_PORT
 from node.host.dns_forwarding import RESOLVED_FILE, probe_name
 from node.waiting import wait_until
+from raftstate.model.values.address import split_host_port
 
 CHECK_NAME = "example.com"
 VERIFY_S = 10.0
@@ -133,7 +134,7 @@ def _reject_foreign_files(current: Files, wanted: Files) -> None:
 
 def _reject_loops(resolver: Resolver, recursors: Iterable[str]) -> None:
     for recursor in recursors:
-        address, port = recursor_endpoint(recursor)
+        address, port = split_host_port(recursor, DNS_PORT)
         if port == DNS_PORT and resolvers.may_listen_on(resolver, address):
             raise CliError(
                 f"the agent's recursor {recursor} is this host's {resolver.value}, so queries could loop: "

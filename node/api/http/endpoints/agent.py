@@ -67,7 +67,7 @@ from raftstate.model.rows.catalog import (
     Node,
     is_agent_down,
 )
-from raftstate.model.values.address import host_port
+from raftstate.model.values.address import host_port, partition_address
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands
@@ -92,7 +92,7 @@ async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
 
 def _member(ctx: Context, node: Node, status: int, roster: Roster, *, wan: bool = False) -> MemberRow:
     server_address = roster.servers.get(node.node, "")
-    host, _, port = server_address.rpartition(":")
+    host, port = partition_address(server_address, has_port=True)
     if wan and (wan_address := node.tagged_addresses.get("wan", node.address)) != node.address:
         host = wan_address
     tags = {

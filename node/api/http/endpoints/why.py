@@ -32,6 +32,7 @@ from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.model.rows.dns_name import CONNECT, SERVICE, VIRTUAL, parse_name, split_domain
 from raftstate.model.rows.ports import port_name_problem
+from raftstate.model.values.address import partition_address
 from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.pod_identity import parse_account, with_display_names
 from raftstate.model.wire import from_fields_of
@@ -111,7 +112,7 @@ async def _called_service(ctx: Context, name: str) -> str:
         return await called_service(ctx, name)
     if "." not in name or "@" in name or name in (await ctx.backend.query("catalog.services")).value:
         return name
-    host, _, port = name.lower().partition(":")
+    host, port = partition_address(name.lower())
     host = host.rstrip(".")
     labels, domain = split_domain(host, ctx.agent.options.dns_domains)
     if domain and (parsed := parse_name(labels, ctx.datacenter)) and parsed.lookup in (SERVICE, CONNECT, VIRTUAL):

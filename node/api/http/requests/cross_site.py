@@ -11,6 +11,7 @@ from aiohttp import web
 
 from node.api.http.requests.context import LOCAL_NAMES, Context
 from node.api.http.requests.errors import HttpError
+from raftstate.model.values.address import partition_address
 
 _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhost"})
 
@@ -28,7 +29,7 @@ def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset
     page's owner controls may resolve to 127.0.0.1 (DNS rebinding); the Host header reveals that. Over ``tls``, any
     name is accepted, because the browser has checked it against the certificate.
     """
-    host = _hostname(headers.get("Host", ""))
+    host = partition_address(headers.get("Host", ""))[0]
     if tls:
         allowed |= {host.rstrip(".").lower()}
     if host and not _is_trusted_host(host, allowed):
@@ -43,13 +44,6 @@ def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset
     if headers.get("Sec-Fetch-Site", "") == "cross-site" and is_write:
         return "cross-site writes are not accepted"
     return ""
-
-
-@lru_cache(maxsize=256)
-def _hostname(host: str) -> str:
-    if host.startswith("["):
-        return host[1:].partition("]")[0]
-    return host.partition(":")[0] if host.count(":") <= 1 else host
 
 
 @lru_cache(maxsize=256)

@@ -8,18 +8,19 @@ from node.api.http.responses.agent import ALIVE, FAILED, Coordinate, DatacenterC
 from node.backend.protocol.operator_rpcs import LinkStatus
 from node.multicluster.federation.api import UP
 from node.version import CONSUL_VERSION
+from raftstate.model.values.address import partition_address
 
 
 def wan_members(link: LinkStatus) -> Iterator[tuple[str, MemberRow]]:
     """Yield each server's node name and its row in ``members -wan``."""
     datacenter = link["Datacenter"]
     for server in link["Servers"]:
-        host, _, port = server["Address"].rpartition(":")
+        host, port = partition_address(server["Address"], has_port=True)
         tags = {"role": "consul", "dc": datacenter, "segment": "", "build": f"{CONSUL_VERSION}:lictor", "vsn": "2"}
         tags |= {"lictor": server["Version"]} if server["Version"] else {}
         status = ALIVE if server["State"] == UP else FAILED
         name = f"{server['Name']}.{datacenter}"
-        row = MemberRow(name=name, addr=host.strip("[]"), port=int(port), tags=tags | {"port": port}, status=status)
+        row = MemberRow(name=name, addr=host, port=int(port), tags=tags | {"port": port}, status=status)
         yield server["Name"], row
 
 
