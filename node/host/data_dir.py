@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import uuid
+from contextlib import suppress
 from pathlib import Path
 
 from node.errors import NodeError
 from node.host.directory import StateDirectory
+from node.host.directory_lock import try_lock
 from node.host.files import write_private
 
 log = logging.getLogger("lictor.node")
@@ -53,17 +54,17 @@ class DataDir:
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._lock = os.open(self.lock_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            is_free = try_lock(self._lock)
         except OSError as error:
+            self.close()
             raise DataDirBusy(
                 f"data directory {self.path} cannot be used: {error.strerror}; choose another"
             ) from None
-        try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
+        if not is_free:
             self.close()
             raise DataDirBusy(
                 f"another process{self._holder()} uses data directory {self.path}: stop it first, or choose another"
-            ) from None
+            )
         try:
             self.pid_file.write_text(f"{os.getpid()}\n")
         except OSError as error:
@@ -82,11 +83,8 @@ class DataDir:
 
     def is_locked(self) -> bool:
         """Whether a process uses the directory. One that opens it at this very moment fails."""
-        try:
-            with self.lock_file.open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except OSError as error:
-            return isinstance(error, BlockingIOError)
+        with suppress(OSError), self.lock_file.open("rb") as file:
+            return not try_lock(file, shared=True)
         return False
 
     @property

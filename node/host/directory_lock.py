@@ -1,4 +1,4 @@
-"""A lock by which commands take turns to change a directory. It needs no file, and ends with its process."""
+"""Locks on directories and files, which end with their process."""
 
 from __future__ import annotations
 
@@ -6,10 +6,20 @@ import fcntl
 import math
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import IO, Any
 
 from node.waiting import wait_until
+
+
+def try_lock(file: int | IO[Any], *, shared: bool = False) -> bool:
+    """Lock an open file or directory until it is closed; return False if it is locked already. Raises OSError."""
+    try:
+        fcntl.flock(file, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 @contextmanager
@@ -24,8 +34,6 @@ def directory_lock(directory: Path) -> Iterator[None]:
 
 
 def _may_proceed(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:  # some network file systems cannot lock a directory at all
-        return not isinstance(error, BlockingIOError)
+    with suppress(OSError):  # some network file systems cannot lock a directory at all
+        return try_lock(descriptor)
     return True

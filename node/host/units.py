@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import math
 import os
 import shlex
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from node.host.directory import DATA_DIR, RECORD_VARIABLE, UNIT_RECORDS, HostDirectory
+from node.host.directory_lock import try_lock
 from node.host.errors import HostError
 from node.host.installation import LICTOR
 from node.host.process_state.records import read_runs
@@ -125,7 +125,7 @@ class Background:
         if restart:
             self.stop(unit)
         with self._open(unit, "pid") as pid_file, self._open(unit, "log") as log:
-            if not _try_lock(pid_file):
+            if not try_lock(pid_file):
                 return
             inherited = {key: value for key, value in os.environ.items() if "_HTTP_TOKEN" not in key}
             records = HostDirectory(self._directory.absolute()).process_records / unit.name.removesuffix(".service")
@@ -151,7 +151,7 @@ class Background:
     def stop(self, unit: Unit) -> None:
         """Stop a process if it is running. Raises UserFacingError."""
         with self._open(unit, "pid") as pid_file:
-            if _try_lock(pid_file):
+            if try_lock(pid_file):
                 return
             pid_file.seek(0)
             pid = pid_file.read().strip()
@@ -159,13 +159,13 @@ class Background:
                 raise HostError(f"{pid_file.name} has no process ID")
             with as_owner(self._directory):
                 os.kill(int(pid), signal.SIGTERM)
-            if not wait_until(lambda: _try_lock(pid_file), STOP_S, what=f"{unit.name} to stop"):
+            if not wait_until(lambda: try_lock(pid_file), STOP_S, what=f"{unit.name} to stop"):
                 raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
 
     def failure(self, unit: Unit) -> str:
         """Return the end of a process's log if it has exited; empty while it runs."""
         with self._open(unit, "pid") as pid_file, self._open(unit, "log") as log:
-            if not _try_lock(pid_file):
+            if not try_lock(pid_file):
                 return ""
             log.seek(0)
             return "".join(log.readlines()[-LOG_LINES:]).strip() or "no output"
@@ -252,11 +252,3 @@ def configure_agent_unit(arguments: tuple[str, ...], default: tuple[str, ...]) -
             DEFAULTS_FILE.write_text("\n".join((*lines, "")))
     except OSError as error:
         raise HostError(f"cannot update {DEFAULTS_FILE}: {error.strerror}") from None
-
-
-def _try_lock(file: IO[str]) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

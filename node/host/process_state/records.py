@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from node.host.directory import RECORD_VARIABLE, SERVICE_USER, UNIT_RECORDS
+from node.host.directory_lock import try_lock
 from proxy.net.proc import BOOT_ID
 from raftstate.clock import boot_clock
 
@@ -97,11 +98,7 @@ def read_small_file(path: Path) -> str:
 def is_locked(path: Path) -> bool:
     """Whether a process holds the exclusive lock on a file. Raises OSError."""
     with open(path, "rb", opener=_open_untrusted) as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-    return False
+        return not try_lock(file, shared=True)
 
 
 def forget(folder: Path, *, keep: int = 0) -> None:
