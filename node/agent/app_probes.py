@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from node.agent.upstream_probes import proc_address
-from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows, process_ids, process_stat
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows, process_ids, process_state
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.values.address import LOOPBACK, host_port
 
@@ -89,7 +89,7 @@ def _stopped_processes() -> dict[str, int]:
     owners: dict[str, int] = {}
     for pid in process_ids():
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user
-            if (stat := process_stat(pid)) and stat[0] == "T":
+            if process_state(pid) == "T":
                 links = map(os.readlink, Path(f"/proc/{pid}/fd").iterdir())
                 owners |= {link[8:-1]: pid for link in links if link.startswith("socket:[")}
     return owners

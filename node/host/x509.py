@@ -89,7 +89,7 @@ def key_id_of(certificate: x509.Certificate) -> bytes:
     return identifier.digest if identifier is not None else b""
 
 
-def authority_key_id(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+def issuer_key_id(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     """Return the extension by which a certificate names its issuer (RFC 5280, section 4.2.1.2).
 
     It must copy the issuer's identifier: Consul, for one, computes it differently, and OpenSSL rejects a mismatch.

@@ -27,11 +27,6 @@ def escape_unprintable(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
-def format_timestamp(record: logging.LogRecord) -> str:
-    """Return a record's timestamp in RFC 3339 format."""
-    return format_time(record.created, "milliseconds")
-
-
 def _trace_of(record: logging.LogRecord) -> str:
     if not record.exc_info or record.exc_info[1] is None:
         return ""
@@ -51,7 +46,7 @@ class KeyValueFormatter(_Labeled):
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVELS.get(record.levelname, record.levelname.lower())
         message = quoted(self.label() + record.getMessage())
-        line = f"time={format_timestamp(record)} level={level} from={record.name} msg={message}"
+        line = f"time={format_time(record.created, 'milliseconds')} level={level} from={record.name} msg={message}"
         if trace := _trace_of(record):
             line += f" trace={quoted(trace)}"
         return line
@@ -65,7 +60,7 @@ class JsonFormatter(_Labeled):
             "@level": _LEVELS.get(record.levelname, record.levelname.lower()),
             "@message": self.label() + record.getMessage(),
             "@module": record.name,
-            "@timestamp": format_timestamp(record),
+            "@timestamp": format_time(record.created, "milliseconds"),
         }
         if trace := _trace_of(record):
             fields["trace"] = trace

@@ -40,6 +40,12 @@ def process_stat(pid: int) -> tuple[str, int] | None:
     return fields[0], int(fields[19])
 
 
+def process_state(pid: int) -> str:
+    """Return a process's state letter, such as ``T`` for stopped or ``Z`` for exited; empty if there is none."""
+    stat = process_stat(pid)
+    return stat[0] if stat else ""
+
+
 def process_status(pid: int) -> dict[str, list[str]]:
     """Return the words of each field of proc_pid_status(5). Raises OSError."""
     fields = (line.partition(":") for line in read_proc(f"/proc/{pid}/status").split("\n"))

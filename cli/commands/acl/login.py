@@ -16,7 +16,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.output_files import write_secret
-from raftstate.model.values.address import host_port, parse_address
+from raftstate.model.values.address import parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import TokenRow
@@ -109,8 +109,9 @@ class _CallbackHandler(BaseHTTPRequestHandler):
 
 
 def _login_with_oidc(args: Args, api: Api) -> TokenRow:
+    listen = args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS)
     try:
-        host, port = parse_address(args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS))
+        host, port = parse_address(listen)
     except ValueError:
         host = ""
     if not host:
@@ -120,9 +121,7 @@ def _login_with_oidc(args: Args, api: Api) -> TokenRow:
     try:
         server = _CallbackServer(host, port)
     except OSError as error:
-        raise CliError(
-            f"cannot listen on {host_port(host, port)}: {error.strerror}; see -oidc-callback-listen-addr"
-        ) from None
+        raise CliError(f"cannot listen on {listen}: {error.strerror}; see -oidc-callback-listen-addr") from None
     with server:
         nonce = secrets.token_urlsafe(24)
         method = args.text("method")

@@ -13,7 +13,7 @@ from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from cli.terminal.output import one_line
 from node.waiting import polls
-from proxy.net.proc import process_stat
+from proxy.net.proc import process_state
 
 if TYPE_CHECKING:
     from node.api.client.results import AgentServiceRow, PartitionedProxy
@@ -158,11 +158,7 @@ def _unconfirmed(host: Host) -> list[str]:
     if host.cluster.state(host.node) != RUNNING:
         return []
     rows = {row["Instance"]: row for row in host.proxies()}
-    late = [name for name, row in rows.items() if not (row["IsCurrent"] or row["Problem"] or _is_paused(row["Pid"]))]
+    behind = (name for name, row in rows.items() if not (row["IsCurrent"] or row["Problem"]))
+    late = [name for name in behind if process_state(rows[name]["Pid"]) not in ("T", "t")]
     disconnected = [name for name in host.running_instances() if name not in rows]
     return late + disconnected
-
-
-def _is_paused(pid: int) -> bool:
-    stat = process_stat(pid)
-    return stat is not None and stat[0] in "Tt"

@@ -16,6 +16,7 @@ from node.config.agent_options import AgentOptions
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.tasks import next_tick
 from proxy.net.jobs import rounds
+from proxy.net.proc import process_state
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.sidecar_facts import DownReason
 from raftstate.model.rows.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
@@ -226,12 +227,7 @@ class StreamHealth:
 
 
 def _is_running(pid: str) -> bool:
-    import psutil  # imported late: few agents need it
-
-    try:
-        return pid.isdecimal() and psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE
-    except (psutil.Error, OverflowError):
-        return False
+    return pid.isdecimal() and process_state(int(pid)) not in ("", "Z")
 
 
 def _healthy_output(sidecar: ConnectedSidecar) -> str:

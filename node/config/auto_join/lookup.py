@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Mapping
 
 from node.config.auto_join import aws, azure, command, gce
@@ -12,13 +11,12 @@ from node.config.auto_join.errors import AutoJoinError
 from node.config.auto_join.sources import EXEC, Source
 from node.version import LICTOR_VERSION
 from proxy.http_client.client import HttpClient
-from raftstate.model.values.address import is_ip
+from raftstate.model.values.address import is_ip, split_host_port
 
 TIMEOUT_S = 120.0
 ADDRESSES_MAX = 256
 """The most addresses that are used from one entry. Each of them is contacted at the same time."""
 _PROVIDERS = {"aws": aws.addresses, "gce": gce.addresses, "azure": azure.addresses}
-_WITH_PORT = re.compile(r"(?:([0-9.]+)|\[(.+)\]):([0-9]{1,5})")
 
 
 async def look_up(source: Source, environment: Mapping[str, str]) -> list[str]:
@@ -48,6 +46,5 @@ async def _ask_provider(source: Source, environment: Mapping[str, str]) -> list[
 
 
 def _is_address(text: str) -> bool:
-    if match := _WITH_PORT.fullmatch(text):
-        return is_ip(match[1] or match[2]) and 0 < int(match[3]) < 65536
-    return is_ip(text)
+    host, port = split_host_port(text, default_port=1)
+    return is_ip(host) and 0 < port < 65536

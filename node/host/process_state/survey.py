@@ -24,7 +24,7 @@ from node.host.process_state.status import (
     ProcessStatus,
 )
 from node.host.process_state.unit_states import UnitState, read_units
-from proxy.net.proc import process_stat
+from proxy.net.proc import process_state
 from raftstate.clock import boot_clock
 
 CommandCheck = Callable[[Sequence[str]], str]
@@ -113,8 +113,7 @@ def status_of(name: str, runs: Sequence[Run], unit: UnitState | None, last_exit:
 
 def _is_frozen(run: Run) -> bool:
     """Whether a signal has stopped a run, which it cannot record itself."""
-    stat = process_stat(run.pid) if run.is_alive else None
-    return stat is not None and stat[0] == "T"
+    return run.is_alive and process_state(run.pid) == "T"
 
 
 def _last_exit(folder: Path) -> str:

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from node.api.client.client import ApiClient
-from node.host.x509 import authority_key_id
+from node.host.x509 import issuer_key_id
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
 from node.migration.snapshot import take_snapshot
@@ -73,5 +73,5 @@ def _cross_sign(root: x509.Certificate, issuer: x509.Certificate, key: SigningKe
         not_valid_after=min(root.not_valid_after_utc, issuer.not_valid_after_utc),
         extensions=list(root.extensions),
     )
-    builder = builder.add_extension(authority_key_id(issuer), critical=False)
+    builder = builder.add_extension(issuer_key_id(issuer), critical=False)
     return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM).decode()

@@ -68,7 +68,5 @@ class ServerSearch:
 
 
 def _is_address(text: str) -> bool:
-    if not text.isascii():
-        return False
     host, port = split_host_port(text, RPC_PORT)
     return _HOST.fullmatch(host) is not None and 0 < port < 65536

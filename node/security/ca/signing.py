@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.errors import NodeError
-from node.host.x509 import SKEW, authority_key_id, certificate_builder, common_name, key_id_of
+from node.host.x509 import SKEW, certificate_builder, common_name, issuer_key_id, key_id_of
 from node.security.ca.policy import LeafPlan
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.values.address import is_ip
@@ -129,7 +129,7 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
     validity = not_before, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
     certificate = (
         _ca_builder(new.subject, old.certificate.subject, key, key_id_of(new), validity, trust_domain)
-        .add_extension(authority_key_id(old.certificate), critical=False)
+        .add_extension(issuer_key_id(old.certificate), critical=False)
         .sign(old.key, hashes.SHA256())
     )
     return certificate.public_bytes(Encoding.PEM).decode()
@@ -154,7 +154,7 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName([*uris, *hosts]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(plan.public_key), critical=False)
-        .add_extension(authority_key_id(signer.certificate), critical=False)
+        .add_extension(issuer_key_id(signer.certificate), critical=False)
         .sign(signer.key, hashes.SHA256())
     )
     return certificate.public_bytes(Encoding.PEM).decode()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from node.backend.rpc.join import server_addresses
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
@@ -19,7 +20,6 @@ from node.host.pipes import is_pipe
 from node.observability.history.archive import HISTORY
 from node.server.membership.rejoin import MarkerDamaged, RejoinMarker, unused_copy_name
 from raftstate.errors import DataDamaged, RaftError, StateMissing
-from raftstate.model.values.address import parse_address
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.salvage import Salvage
 from raftstate.replica.stored_state import StoredState, read_stored_state
@@ -66,7 +66,7 @@ def read_recovery(disk: Disk, directory: Path) -> Recovery | None:
 def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) -> Members:
     """Return the members given by ``-peers``: names of servers, or a Consul-style ``peers.json``.
 
-    The servers must be in the cluster file, or among those `known` to this host. Raises Refused.
+    The servers must be in the cluster file, or among those `known` to this host. Raises NodeError.
     """
     servers = {server.id: server.address for server in known}
     servers |= {server.name: server.rpc_endpoint for server in config.servers()}
@@ -90,12 +90,7 @@ def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) 
             f"{', '.join(unknown) or text!r} is neither a file nor a server in {config.path}, which defines "
             f"{', '.join(servers)}"
         )
-    for peer in peers:
-        try:
-            if peer.address and peer.address not in names:
-                parse_address(peer.address)
-        except ValueError as error:
-            raise Refused(f"{path}: {error}") from None
+    server_addresses(peer.address for peer in peers if peer.address and peer.address not in names)  # validates
     return Members.of(Member(peer.id, peer.address or servers[peer.id], not peer.non_voter) for peer in peers)
 
 

@@ -13,7 +13,7 @@ from proxy.net.resolved_names import is_hostname
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
 from raftstate.model.proxy.sidecar import Endpoint, Key, key_of
 from raftstate.model.rows.dns_name import SERVICE, VIRTUAL, parse_in_any_domain
-from raftstate.model.values.address import host_port, is_ip, partition_address
+from raftstate.model.values.address import host_port, is_ip, split_host_port
 
 NO_ENDPOINTS = "it has no healthy instance in the catalog, and no Destination in its service-defaults"
 SELECTED_MAX = 1000
@@ -179,9 +179,8 @@ def _endpoint(item: ExternalEndpoint, service: str) -> Endpoint:
 
 def _split(authority: str) -> tuple[str, int]:
     """Return the normalized host and the port in ``HOST[:PORT]``; 0 if there is no port."""
-    host, port = partition_address(authority)
-    has_port = len(port) <= 5 and port.isascii() and port.isdigit()
-    return _normalized(host if has_port else authority.strip("[]")), int(port) if has_port else 0
+    host, port = split_host_port(authority, 0)
+    return _normalized(host), port
 
 
 def _normalized(host: str) -> str:

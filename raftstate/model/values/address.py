@@ -8,6 +8,7 @@ import re
 LOOPBACK = "127.0.0.1"
 WILDCARD_ADDRESSES = frozenset(("0.0.0.0", "::"))
 
+_PORT = re.compile("[0-9]{1,5}")
 _PASSWORD = re.compile(r"^(\s*[a-zA-Z][a-zA-Z0-9+.-]*://[^/?#@:\[\]]*:)(?:[^/?#]*|(?!\d+[/?#]).*)@", re.DOTALL)
 """The start of a URL up to the end of its password, which may contain an unescaped slash."""
 
@@ -40,7 +41,7 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
     Without ``default_port``, it must end in a port, and needs no brackets. Only then does it raise ValueError.
     """
     host, port = partition_address(address, has_port=default_port is None)
-    if default_port is None or port.isdecimal():
+    if default_port is None or _PORT.fullmatch(port):
         return host, int(port)
     return address.strip("[]"), default_port
 
@@ -54,7 +55,7 @@ def parse_address(text: str, default_port: int | None = None) -> tuple[str, int]
     if text.count("[") == text.count("]") and (":" not in host or is_ip(host)):
         if not port and default_port is not None:
             return host, default_port
-        if port.isascii() and port.isdigit() and len(port) <= 5 and int(port) < 65536:
+        if _PORT.fullmatch(port) and int(port) < 65536:
             return host, int(port)
     raise ValueError(f"{text[:80]!r} is not HOST:PORT, with an IPv6 address in brackets")
 

@@ -8,9 +8,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 from aiohttp import web
@@ -35,6 +33,7 @@ from node.backend.protocol.replication_rpcs import PRIMARY, REPLICATING, GetRepl
 from node.multicluster.federation.api import UP
 from node.observability.consul_metrics import INTERVALS, LAST_CONTACT
 from node.tasks import supervisor
+from proxy.net.proc import proc_rows
 from proxy.telemetry.job_metrics import JOB_METRICS, job_samples
 from raftstate.model.proxy.jobs import JobStatus
 from raftstate.model.rows.acme import AcmeCertificate
@@ -172,17 +171,11 @@ def _process_gauges(ctx: Context) -> Iterator[Sample]:
     yield Sample("lictor.process.cpu_seconds", usage.ru_utime + usage.ru_stime)
     yield Sample("lictor.process.rss_bytes_max", usage.ru_maxrss * 1024)
     yield Sample("lictor.process.uptime_seconds", time.time() - ctx.agent.started_at)
-    if (resident_bytes := _resident_bytes()) is not None:
+    for row in proc_rows("/proc/self/statm"):  # one row, unless the process has no file descriptor left
+        resident_bytes = int(row[1]) * resource.getpagesize()
         yield Sample("consul.runtime.alloc_bytes", resident_bytes)
         yield Sample("consul.runtime.sys_bytes", resident_bytes)
     yield Sample("consul.runtime.num_goroutines", tasks)
-
-
-def _resident_bytes() -> int | None:
-    with suppress(OSError):  # the process may have no file descriptor left
-        pages = Path("/proc/self/statm").read_bytes().split()[1]
-        return int(pages) * resource.getpagesize()
-    return None
 
 
 def _raft_gauges(status: Mapping[str, Any]) -> Iterator[Sample]:

@@ -10,7 +10,8 @@ from aiohttp import web
 from node.api.http.requests.context import AGENT_READ, Context, Routes
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.host.logs import attached_handler, recent_logs
-from proxy.logs.formats import JsonFormatter, escape_unprintable, format_timestamp
+from proxy.logs.formats import JsonFormatter, escape_unprintable
+from raftstate.model.values.times import format_time
 
 routes = Routes("monitor", read=AGENT_READ)
 LEVELS = {
@@ -33,7 +34,8 @@ class ConsulFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         level = {"WARNING": "WARN", "CRITICAL": "ERROR"}.get(record.levelname, record.levelname)
-        return f"{format_timestamp(record)} [{level}] {record.name}: {escape_unprintable(record.getMessage())}"
+        at = format_time(record.created, "milliseconds")
+        return f"{at} [{level}] {record.name}: {escape_unprintable(record.getMessage())}"
 
 
 class LineQueue(logging.Handler):

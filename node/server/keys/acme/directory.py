@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from node.host.x509 import extension_of
 from node.security.login.fetch import tls_context_for
 from node.server.keys.acme.schedule import OrderError, RenewalInfo, parse_timestamp, validation_error
 from node.server.keys.acme.transport import Response, Transport, base64url, rejection, sign_jws
@@ -79,10 +80,8 @@ def signing_request(spec: AcmeEntry) -> tuple[str, bytes]:
 def certificate_id(chain: str) -> str:
     """Return a certificate's identifier (RFC 9773, section 4.1); empty if it does not name its issuer's key."""
     leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-    try:
-        issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
-    except x509.ExtensionNotFound:
-        return ""
+    named = extension_of(leaf, x509.AuthorityKeyIdentifier)
+    issuer = named.key_identifier if named else None
     serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
     return f"{base64url(issuer)}.{base64url(serial)}" if issuer else ""
 
