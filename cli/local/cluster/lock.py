@@ -27,6 +27,7 @@ def locked(layout: Layout) -> Iterator[bool]:
     Yield whether this command may wait for the starts of other commands, because none of them waits for it.
 
     The lock is a name in Linux's abstract socket namespace. So it needs no directory, and ends with its process.
+    `node.host.directory_lock` would not do, because commands create and delete the directory while they hold this.
     """
     name = f"\0lictor-cluster-{hashlib.sha256(os.fsencode(layout.directory.resolve())).hexdigest()}"
     with socket.socket(socket.AF_UNIX) as lock:
