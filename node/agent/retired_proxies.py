@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from node.host.files import write_private
 from node.host.process_state.records import RECORDER
 from node.host.process_state.status import LOCKED_OUT, Condition, ProcessStatus
+from node.host.stored_files import json_of, read_or_ignore
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 log = logging.getLogger("lictor.agent")
@@ -58,10 +59,7 @@ class RetiredProxies:
         return service_id in self._deregistered and service_id not in self._registered
 
     def _load(self) -> set[str]:
-        try:
-            return msgspec.json.decode(self._path.read_bytes(), type=set[str])
-        except (OSError, msgspec.DecodeError):
-            return set()
+        return read_or_ignore(self._path, json_of(set[str])) or set()
 
     def _save(self, service_ids: set[str]) -> None:
         try:

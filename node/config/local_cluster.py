@@ -13,11 +13,12 @@ from typing import Any
 import msgspec
 
 from node.errors import NodeError
-from node.host.files import read_json_file
+from node.host.stored_files import json_of, read_or_set_aside, read_stored
 
 BLOCK_PORTS = 250
 """How many consecutive ports a cluster with automatic ports has."""
 TOKEN_FILE = "management.token"  # noqa: S105 - a name
+RECORD_ADVICE = "Delete it, and run lictor cluster up -config FILE with the same flags as before"
 STARTED_NODES_FILE = "nodes.json"
 """Beside the cluster's record. A node that is deleted from the user's file stays in here until it is removed."""
 WORKLOAD_TABLES = ("services", "gateways", "mesh")
@@ -131,7 +132,8 @@ def nodes_in(table: object) -> Iterator[tuple[str, Tables]]:
 
 def read_started_nodes(record_file: Path) -> Tables:
     """Return the tables in `STARTED_NODES_FILE` by node. Raises NodeError."""
-    return read_json_file(record_file.with_name(STARTED_NODES_FILE), dict[str, Any]) or {}
+    advice = "If you have deleted a running node from the cluster's file, add it again"
+    return read_or_set_aside(record_file.with_name(STARTED_NODES_FILE), dict[str, Any], advice) or {}
 
 
 class _Record(msgspec.Struct):
@@ -140,7 +142,7 @@ class _Record(msgspec.Struct):
 
 def node_tables(file: Tables, record_file: Path, name: str) -> Tables:
     """Return the tables that a node reads, placed as ``lictor cluster up`` has recorded. Raises NodeError."""
-    record = read_json_file(record_file, _Record)
+    record = read_stored(record_file, json_of(_Record), RECORD_ADVICE)
     started = read_started_nodes(record_file)
     if record is None and not started:
         raise NodeError(f"cannot read {record_file}. Start the node with: lictor cluster up -config FILE")

@@ -21,7 +21,8 @@ from node.config.state_ownership import load_config_of
 from node.errors import ClonedHost
 from node.host.addresses import addresses_like, connection_error, has_address, source_address
 from node.host.directory import Author, HostDirectory
-from node.host.files import read_json_file, update_private
+from node.host.files import update_private
+from node.host.stored_files import read_or_set_aside
 
 log = logging.getLogger("lictor.node")
 
@@ -66,7 +67,8 @@ def _replaced(value: Any, last: Placement) -> Any:
 
 def _last_placement(configured: Configuration) -> Placement | None:
     """Return the placement, unless the operator has since configured another address."""
-    last = read_json_file(HostDirectory(configured.cluster.host_directory).placement, Placement)
+    advice = "If this host is a copy of another, stop its agent. If its address has changed, set advertise_address"
+    last = read_or_set_aside(HostDirectory(configured.cluster.host_directory).placement, Placement, advice)
     return last if last is not None and last.address == configured.node.advertise_address else None
 
 

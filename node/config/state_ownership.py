@@ -21,6 +21,7 @@ from node.errors import NodeError
 from node.host.data_dir import DataDir
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.files import sync_directory, write_private
+from node.host.stored_files import read_stored_text
 
 log = logging.getLogger("lictor.node")
 
@@ -55,10 +56,7 @@ def store_certified_name(data_dir: Path, name: str) -> None:
 
 
 def _read(data_dir: Path, file: str) -> str:
-    try:
-        return (data_dir / "agent" / file).read_text().strip()
-    except FileNotFoundError:
-        return ""
+    return read_stored_text(data_dir / "agent" / file, "Correct the node's name in it")
 
 
 def _store(data_dir: Path, file: str, name: str) -> None:

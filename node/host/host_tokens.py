@@ -10,6 +10,7 @@ from pathlib import Path
 from node.errors import NodeError
 from node.host.directory import HostDirectory
 from node.host.files import update_private
+from node.host.stored_files import read_stored_text
 
 MANAGEMENT = "management"
 DNS = "dns"
@@ -49,9 +50,9 @@ def save_tokens(directory: Path, secrets: Mapping[str, str]) -> None:
 
 
 def read_token(directory: Path, name: str) -> str:
-    """Return a token's secret; empty if the host does not have it. Raises OSError."""
+    """Return a token's secret; empty if the host does not have it. Raises Unreadable, Damaged."""
     file = token_path(directory, name)
-    return file.read_text().strip() if file.is_file() else ""
+    return read_stored_text(file, "Write the secret of a valid token into it") if file.is_file() else ""
 
 
 def instances_with_tokens(directory: Path) -> list[str]:

@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 
 from node.host.directory import HostDirectory
-from node.host.files import read_json_file, update_private
+from node.host.files import update_private
+from node.host.stored_files import read_or_set_aside
 
 
 def save_join_addresses(directory: Path, addresses: Iterable[str]) -> None:
@@ -18,4 +19,5 @@ def save_join_addresses(directory: Path, addresses: Iterable[str]) -> None:
 
 def read_join_addresses(directory: Path) -> list[str]:
     """Return the addresses. Raises Unreadable."""
-    return read_json_file(HostDirectory(directory).join_addresses, list[str]) or []
+    advice = "If the agent finds no server, repeat the lictor setup command that named the servers"
+    return read_or_set_aside(HostDirectory(directory).join_addresses, list[str], advice) or []

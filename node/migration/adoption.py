@@ -13,14 +13,15 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from node.agent.checks.ttl_states import TtlState
+from node.agent.checks.ttl_states import TTL_ADVICE, TtlState
 from node.agent.local import Owner
 from node.agent.store import SavedCheck, SavedService
 from node.backend.acl.tokens import AgentTokens
 from node.config.consul.agent import ConsulAgent
 from node.config.consul.persisted_tokens import read_persisted_tokens
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
-from node.host.files import file_name, read_json_file, write_private
+from node.host.files import file_name, write_private
+from node.host.stored_files import read_or_set_aside
 from node.migration.consul_files import SavedRegistrations, read_consul_registrations
 
 log = logging.getLogger("lictor.configuration")
@@ -53,7 +54,7 @@ def save_adopted(saved: SavedRegistrations, data_dir: Path, state_dir: Path, age
     directory.mkdir(exist_ok=True, mode=0o700)
     _save_all(directory, saved, {item.definition.service_id(): item.definition for item in agent.services})
     _save_first_tokens(directory / "acl-tokens.json", data_dir, agent)
-    states = read_json_file(directory / TTL_FILE, dict[str, TtlState]) or {}
+    states = read_or_set_aside(directory / TTL_FILE, dict[str, TtlState], TTL_ADVICE) or {}
     write_private(directory / TTL_FILE, msgspec.json.encode(states | saved.ttl_states))
     write_private(directory / MARKER, b"")
 

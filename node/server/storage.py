@@ -8,10 +8,11 @@ from pathlib import Path
 import msgspec
 
 from node.config.settings import ClusterConfig, NodeConfig
+from node.host.stored_files import Damaged
 from node.security.tls.contexts import TlsFiles, load_cluster_key
 from node.server.membership.forced_recovery import read_recovery
 from node.server.membership.raft_names import local_raft_id, stored_members, with_raft_ids
-from node.server.membership.rejoin import Marker, MarkerDamaged, RejoinMarker
+from node.server.membership.rejoin import Marker, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers
 from raftstate.errors import DataDamaged
 from raftstate.raft.membership import Recovery
@@ -53,15 +54,16 @@ async def open_storage(config: ClusterConfig, node: NodeConfig) -> ServerStorage
     rejoin = RejoinMarker(disk, node.data_dir)
     try:
         marker = await asyncio.to_thread(rejoin.resume)
-    except MarkerDamaged as error:
-        raise DataDamaged(error.damage) from error
+    except Damaged as error:
+        raise DataDamaged(f"{rejoin.path} is unreadable ({error.problem})") from error
     snapshots = SnapshotStore(disk, str(directory / SNAPSHOTS))
     journal: Journal = await asyncio.to_thread(open_journal, disk, str(directory), snapshots, Journal)
     recovery = await asyncio.to_thread(read_recovery, disk, directory)
     members = await asyncio.to_thread(stored_members, journal, snapshots)
     id = await asyncio.to_thread(local_raft_id, node, members)
     cluster = with_raft_ids(config, node, id, members)
-    remembered = await asyncio.to_thread(RememberedMembers, files.members(id))
+    is_empty = not members and marker is None
+    remembered = await asyncio.to_thread(RememberedMembers, files.members(id), is_needed=is_empty)
     return ServerStorage(
         directory=directory,
         files=files,

@@ -91,7 +91,7 @@ def read_bootstrap(path: str) -> GatewayBootstrap:
         return msgspec.json.decode(rereadable(path).read_bytes(), type=_File).gateway
     except OSError as error:
         raise CliError(f"-bootstrap-file {path} cannot be read: {error.strerror}") from None
-    except msgspec.DecodeError:
+    except ValueError:
         raise CliError(
             f"-bootstrap-file {path} is not the output of lictor connect envoy -gateway KIND -bootstrap."
             " With Nomad, the command consul on its PATH must be Lictor"

@@ -7,6 +7,7 @@ without them, which only a sidecar's is, so the last resort is a copy of the por
 from __future__ import annotations
 
 import hashlib
+import os
 import sys
 from collections.abc import Mapping
 from contextlib import redirect_stdout, suppress
@@ -19,6 +20,7 @@ from cli.api.host_defaults import agent_address, is_host_agent
 from cli.errors import CliError, NoAgent, Rejected, UserFacingError
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
+from node.host.stored_files import json_of, read_or_ignore
 from node.processes.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached
 from proxy.redirect.registration import SidecarPorts, ports_of
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
@@ -76,10 +78,7 @@ class RegisteredPorts:
                 unused.unlink()
 
     def _saved(self) -> SidecarPorts | None:
-        try:
-            return msgspec.json.decode(self._file.read_bytes(), type=SidecarPorts)
-        except (OSError, msgspec.MsgspecError):
-            return None
+        return read_or_ignore(self._file, json_of(SidecarPorts)) if os.access(self._file, os.R_OK) else None
 
     def _read(self, api: ApiClient) -> SidecarPorts:
         proxy_id = self._proxy_id

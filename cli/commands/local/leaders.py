@@ -12,6 +12,7 @@ from cli.local.cluster.processes import DEAD, PAUSED
 from cli.local.cluster.supervisor import FOLLOWER, LEADER, Supervisor, leader_among
 from cli.terminal.flags import Args
 from cli.terminal.output import echo
+from node.host.stored_files import read_stored_text
 from node.waiting import polls
 
 ELECTION_TIMEOUT_S = 15.0
@@ -31,8 +32,7 @@ def _named_roles(args: Args) -> Iterator[tuple[int, str, Supervisor]]:
 
 
 def _former(supervisor: Supervisor, role: str) -> list[str]:
-    file = supervisor.layout.former(role)
-    return file.read_text().splitlines() if file.exists() else []
+    return read_stored_text(supervisor.layout.former(role), "Delete it, and give the node's name").splitlines()
 
 
 def with_current_roles(args: Args) -> Args:

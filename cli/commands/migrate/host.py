@@ -35,7 +35,8 @@ from node.config.settings import ANY_ADDRESS
 from node.errors import NodeError
 from node.host.addresses import connection_error
 from node.host.directory import HostDirectory
-from node.host.files import read_json_file, remove, write_private
+from node.host.files import remove, write_private
+from node.host.stored_files import json_of, read_stored
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
 from node.migration.errors import MigrationError, NotJoined
@@ -69,7 +70,8 @@ class HostMove:
         if not os.access(data_dir / "serf", os.W_OK):
             raise CliError(f"-data-dir {data_dir} is not a data directory of Consul that this user may write")
         file = self.programs.state_file
-        state = read_json_file(file, HostState)
+        advice = "It has the registrations of an unfinished move. Correct that place by hand, or restore the file"
+        state = read_stored(file, json_of(HostState), advice)
         if state is None and self._side() is target:
             echo(f"This host already runs {target}.")
             return

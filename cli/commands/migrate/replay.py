@@ -11,12 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.api.client import Api
-from node.agent.checks.ttl_states import TtlState
+from node.agent.checks.ttl_states import TTL_ADVICE, TtlState
 from node.agent.local import Owner
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
-from node.host.files import read_json_file
+from node.host.stored_files import read_or_set_aside
 from node.host.users import User
 from node.migration.adoption import MARKER, TTL_FILE
 from node.migration.consul_files import DURATIONS, SavedRegistrations, read_consul_registrations, set_fields
@@ -105,7 +105,7 @@ def _read_lictor_registrations(directory: Path) -> SavedRegistrations:
     return SavedRegistrations(
         {saved.service.service_id(): saved for saved in services},
         {check.check_id: check for check in checks},
-        read_json_file(directory / TTL_FILE, dict[str, TtlState]) or {},
+        read_or_set_aside(directory / TTL_FILE, dict[str, TtlState], TTL_ADVICE) or {},
     )
 
 

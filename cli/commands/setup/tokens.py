@@ -10,7 +10,7 @@ from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import Rejected
 from node.api.client.issued_tokens import create_management_token, host_identity
-from node.host.host_tokens import DNS, read_token, save_tokens, service_token, token_path
+from node.host.host_tokens import DNS, read_token, save_tokens, service_token
 from node.host.users import as_owner
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.hosts import host_id_in
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def valid_host_token(api: Api, directory: Path, name: str) -> str:
     """Return the secret of one of this host's tokens; empty if it has none, or the token was deleted."""
     with as_owner(directory):
-        secret = file.read_text().strip() if (file := token_path(directory, name)).exists() else ""
+        secret = read_token(directory, name)
     is_valid = secret and api.copy_with(token=secret).acl.own_token().send(accepted=(403,)).status == 200
     return secret if is_valid else ""
 

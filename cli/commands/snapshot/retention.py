@@ -16,7 +16,8 @@ import msgspec
 
 from cli.errors import CliError
 from node.errors import NodeError
-from node.host.files import read_json_file, write_private
+from node.host.files import write_private
+from node.host.stored_files import json_of, read_stored
 
 LIST_FILE = ".lictor-backups.json"
 _NAME = re.compile(r"lictor-\d{8}T\d{6}\.\d{6}Z\.snap")
@@ -48,7 +49,8 @@ def prune(directory: Path, new: Backup, keep: int, had_backups: Callable[[], boo
     """
     try:
         present = {path.name for path in directory.iterdir() if _NAME.fullmatch(path.name)} - {new.name}
-        listed = read_json_file(directory / LIST_FILE, list[Backup])
+        advice = "No backup was deleted. Replace its content with [], and delete the present backups by hand in time"
+        listed = read_stored(directory / LIST_FILE, json_of(list[Backup]), advice)
         if listed is None:
             listed = (
                 [Backup(name, new.cluster_id, 0) for name in sorted(present)] if present and had_backups() else []

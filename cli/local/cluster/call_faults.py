@@ -17,6 +17,7 @@ from cli.local.cluster.supervisor import Supervisor
 from cli.local.cluster.workloads import SERVICE, Workload
 from cli.terminal.output import note
 from node.host.files import write_private
+from node.host.stored_files import json_of, read_stored
 from raftstate.model.proxy.request_tests import BLACKHOLE
 
 ANY = "*"
@@ -131,7 +132,8 @@ class CallFaults:
 
     def current(self) -> list[CallFault]:
         """Return the faults that are in effect."""
-        return msgspec.json.decode(self._file.read_bytes(), type=list[CallFault]) if self._file.exists() else []
+        advice = f"Delete it. Its faults stay until the next lictor cluster fault, or until you delete their {_KIND}"
+        return read_stored(self._file, json_of(list[CallFault]), advice) or []
 
     def inject(self, *faults: CallFault) -> None:
         """Add faults. Each replaces an earlier one with the same source and destination."""

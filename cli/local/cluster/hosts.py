@@ -12,6 +12,7 @@ from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from cli.terminal.output import one_line
+from node.host.stored_files import json_of, read_stored
 from node.waiting import polls
 from proxy.net.proc import process_state
 
@@ -70,8 +71,8 @@ class Host:
 
     def failed_workloads(self) -> list[str]:
         """Return the workloads that have failed together with the node, if that has not been undone."""
-        file = self.cluster.layout.failed_host(self.node)
-        names = json.loads(file.read_text()) if file.exists() else []
+        advice = "Delete it, and start or resume the node's workloads by name"
+        names = read_stored(self.cluster.layout.failed_host(self.node), json_of(list[str]), advice) or []
         return [item.name for item in self.workloads if item.name in names]
 
     def user_services(self) -> list[UserService] | None:

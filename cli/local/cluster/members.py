@@ -7,7 +7,6 @@ starts, and keeps a deleted node until ``cluster up`` removes it, or until the c
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -15,8 +14,8 @@ import msgspec
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim
 from node.config.local_cluster import Tables, nodes_in
-from node.errors import NodeError
-from node.host.files import read_json_file, update_private
+from node.host.files import update_private
+from node.host.stored_files import json_of, read_or_ignore
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -71,7 +70,6 @@ def stored_peers(config: ClusterConfig) -> dict[str, str]:
     for server in config.servers():
         if not (server.data_dir / "raft").exists():  # the list is kept with the certificates, and outlasts the data
             continue
-        with suppress(NodeError):
-            stored.append(read_json_file(TlsFiles(config.tls_dir).members(server.name), CommittedMembers))
+        stored.append(read_or_ignore(TlsFiles(config.tls_dir).members(server.name), json_of(CommittedMembers)))
     latest = max(filter(None, stored), key=lambda item: item.index, default=None)
     return {member.id: member.address for member in latest.members.all} if latest else {}

@@ -8,7 +8,8 @@ import msgspec
 
 from cli.errors import CliError
 from cli.local.cluster.workloads import Workload
-from node.config.local_cluster import Placement
+from node.config.local_cluster import RECORD_ADVICE, Placement
+from node.host.stored_files import json_of, read_stored
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -29,12 +30,7 @@ class Record(msgspec.Struct, frozen=True):
 
 def read_record(path: Path) -> Record | None:
     """Return the record, or None if there is none. Raises UserFacingError."""
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=Record)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except (OSError, msgspec.DecodeError) as error:
-        raise CliError(f"cannot read {path}: {error}. Delete it, and run lictor cluster up -config FILE") from None
+    return read_stored(path, json_of(Record), RECORD_ADVICE)
 
 
 def write_record(path: Path, record: Record) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from node.host.stored_files import json_of, read_stored
+
 DISK_S_MAX = 3600.0
 DELAY_S_MAX = 10.0
 BITS_PER_S_MIN = 64e3
@@ -49,10 +51,7 @@ def bandwidth(text: str) -> float:
 
 def read_slowness(file: Path) -> dict[str, Slowness]:
     """Return the servers that are slow."""
-    try:
-        return {name: Slowness(*values) for name, values in json.loads(file.read_text()).items()}
-    except FileNotFoundError:
-        return {}
+    return read_stored(file, json_of(dict[str, Slowness]), "Delete it, and restart the slow servers") or {}
 
 
 def write_slowness(file: Path, servers: Mapping[str, Slowness]) -> None:

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import suppress
 
 import msgspec
 
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim
+from node.host.stored_files import json_of, read_or_ignore
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -43,8 +43,5 @@ def end_start(layout: Layout, name: str) -> None:
 
 def unfinished_start(layout: Layout, name: str, timeout_s: float) -> Start | None:
     """Return a process's start, unless it has ended or its time has run out."""
-    with suppress(FileNotFoundError, msgspec.DecodeError):
-        start = msgspec.json.decode(layout.starting(name).read_bytes(), type=Start)
-        if 0 <= time.monotonic() - start.began_at < timeout_s:
-            return start
-    return None
+    start = read_or_ignore(layout.starting(name), json_of(Start), "The next start replaces it")
+    return start if start and 0 <= time.monotonic() - start.began_at < timeout_s else None

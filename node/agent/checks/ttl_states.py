@@ -9,7 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-from node.host.files import read_json_file, write_private
+from node.host.files import write_private
+from node.host.stored_files import read_or_set_aside
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
@@ -18,6 +19,7 @@ log = logging.getLogger("lictor.agent.checks")
 
 SAVE_INTERVAL_S = 1.0
 """Applications may report many times a second. An agent crash loses at most this many seconds of updates."""
+TTL_ADVICE = "The last statuses of TTL checks are lost, so their apps must report them again"
 
 
 class TtlState(msgspec.Struct, frozen=True, rename="pascal"):
@@ -87,4 +89,4 @@ class TtlStates:
             self._has_failed = False
 
     def _load(self) -> dict[str, TtlState]:
-        return read_json_file(self._path, dict[str, TtlState]) or {}
+        return read_or_set_aside(self._path, dict[str, TtlState], TTL_ADVICE) or {}

@@ -33,13 +33,14 @@ from node.backend.state_reads.live_views import View, Views, ViewSet
 from node.backend.state_reads.observable import Observable
 from node.errors import Busy, NodeError, Refused
 from node.host.files import file_name, write_private
+from node.host.stored_files import Damaged, Unreadable, json_of, read_or_ignore, read_stored
 from node.jobs import AgentJob
 from node.tasks import Tasks, wait_for_event
 from proxy.net.jobs import record_success, rounds
 from raftstate.backoff import Backoff
 from raftstate.clock import utc_now
 from raftstate.model.rows.certificates import CARoots, Leaf
-from raftstate.model.values.identity import InvalidSpiffeId, SpiffeId, is_portable
+from raftstate.model.values.identity import SpiffeId, is_portable
 
 log = logging.getLogger("lictor.agent.leaf")
 
@@ -61,19 +62,10 @@ SWEEPS = 20
 """How many times to scan for unused leaves during the retention period of their files."""
 SERIALS_MAX = 64
 """How many certificates of an instance are remembered for a revocation. Connections may outlast their expiry."""
+_IF_DAMAGED = "A new leaf certificate will be requested"
 
 Key = tuple[str, str]
 """A leaf's service and instance."""
-
-
-class _SavedLeaf(NamedTuple):
-    """The contents of a leaf's file. The last field may be missing."""
-
-    service: str
-    instance: str
-    leaf: msgspec.Raw
-    was_registered: bool = False
-    """For the leaf of a whole service: whether the service has been registered here."""
 
 
 class _LeafHistory(Leaf, frozen=True):
@@ -81,6 +73,16 @@ class _LeafHistory(Leaf, frozen=True):
 
     replaced: dict[str, str] = {}
     """The end of each earlier leaf's validity, by serial number."""
+
+
+class _SavedLeaf(NamedTuple):
+    """The contents of a leaf's file. The last field may be missing."""
+
+    service: str
+    instance: str
+    leaf: _LeafHistory
+    was_registered: bool = False
+    """For the leaf of a whole service: whether the service has been registered here."""
 
 
 def with_external_chain(leaf_pem: str, external_chain: str) -> str:
@@ -253,13 +255,11 @@ class LeafManager:
 
     def _saved_serials(self, key: Key) -> dict[str, str]:
         """Return when each leaf in a file ends, by serial number and oldest first. Blocks on the disk."""
-        try:
-            raw = msgspec.json.decode(self._path(key).read_bytes(), type=_SavedLeaf).leaf
-            saved = msgspec.json.decode(raw, type=_LeafHistory)
-            ends = saved.replaced | {saved.serial_number: saved.valid_before}
-            return dict(list(ends.items())[-SERIALS_MAX:])
-        except (OSError, ValueError):
+        saved = read_or_ignore(self._path(key), json_of(_SavedLeaf), _IF_DAMAGED)
+        if saved is None:
             return {}
+        ends = saved.leaf.replaced | {saved.leaf.serial_number: saved.leaf.valid_before}
+        return dict(list(ends.items())[-SERIALS_MAX:])
 
     def _save(self, key: Key, leaf: Leaf, *, was_registered: bool) -> None:
         """Write a leaf's file. Blocks on the disk. Raises OSError."""
@@ -338,21 +338,19 @@ class LeafManager:
         unused_s: dict[Key, float] = {}
         with suppress(OSError):
             for path in list(self._directory.iterdir()):
-                with suppress(OSError):  # it may be only temporarily unreadable
+                with suppress(OSError, Unreadable):  # it may be only temporarily unreadable
                     try:
-                        service, instance, _, was_registered = msgspec.json.decode(path.read_bytes(), type=_SavedLeaf)
-                    except ValueError:
-                        service = ""
-                        instance = ""
-                        was_registered = False
-                    if path == self._path((service, instance)):
-                        unused_s[service, instance] = (
-                            0.0 if instance or was_registered else time.time() - path.stat().st_mtime
-                        )
-                        if was_registered:
-                            is_gone[service, instance] = False  # until the first sweep
-                    else:
+                        saved = read_stored(path, json_of(_SavedLeaf), _IF_DAMAGED)
+                    except Damaged as error:
+                        log.warning("%s", error)
+                        saved = None
+                    if saved is None or path != self._path(key := (saved.service, saved.instance)):
                         path.unlink()  # damaged, or left by an interrupted write; it may hold a key
+                        continue
+                    is_tracked = saved.instance or saved.was_registered
+                    unused_s[key] = 0.0 if is_tracked else time.time() - path.stat().st_mtime
+                    if saved.was_registered:
+                        is_gone[key] = False  # until the first sweep
         return unused_s, is_gone
 
     def _path(self, key: Key) -> Path:
@@ -447,17 +445,14 @@ class LeafManager:
 
     def _load(self, key: Key) -> Leaf | None:
         _leaf_keys()  # imported in this thread, not on the event loop
-        try:
-            service, instance, raw, _ = msgspec.json.decode(self._path(key).read_bytes(), type=_SavedLeaf)
-            leaf = msgspec.json.decode(raw, type=Leaf)
-            datacenter = SpiffeId.parse(leaf.service_uri).datacenter
-        except FileNotFoundError:
-            return None
-        except (OSError, msgspec.DecodeError, InvalidSpiffeId) as error:
-            log.warning("cannot load the saved leaf certificate of %s %s, requesting a new one: %s", *key, error)
-            return None
-        is_renamed = datacenter.lower() != self._datacenter.lower()
-        return leaf if (service, instance) == key and not is_renamed else None
+        return read_or_ignore(self._path(key), partial(self._decode, key), _IF_DAMAGED)
+
+    def _decode(self, key: Key, data: bytes) -> Leaf | None:
+        """Return a file's leaf, unless it is for another name. Raises ValueError if it is damaged."""
+        saved = json_of(_SavedLeaf)(data)
+        leaf: Leaf = _leaf_keys().verified(saved.service, saved.leaf)
+        is_renamed = SpiffeId.parse(leaf.service_uri).datacenter.lower() != self._datacenter.lower()
+        return leaf if (saved.service, saved.instance) == key and not is_renamed else None
 
     def _is_valid(self, leaf: Leaf) -> bool:
         return _parse_time(leaf.valid_after) <= utc_now() < _parse_time(leaf.valid_before)

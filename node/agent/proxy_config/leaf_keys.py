@@ -7,13 +7,14 @@ that an agent without sidecars never needs.
 from __future__ import annotations
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from node.errors import NodeError
 from node.host.x509 import common_name, extension_of, key_id_of
+from node.security.tls.pem_files import KeyPair
 from raftstate.model.rows.certificates import Leaf
 from raftstate.model.values.identity import SpiffeId
 from raftstate.model.values.times import format_time
@@ -59,6 +60,21 @@ def build_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_in
     )
 
 
+def verified(service: str, saved: Leaf) -> Leaf:
+    """Return a saved leaf if its fields, its certificate and its key agree. Raises ValueError."""
+    if (error := KeyPair(saved.cert_pem.encode(), saved.private_key_pem.encode()).problem()) is not None:
+        raise ValueError(f"OpenSSL rejects the certificate or its key: {error}")
+    try:
+        leaf = build_leaf(service, saved.cert_pem, saved.private_key_pem, saved.modify_index, saved.create_index)
+        # OpenSSL compares only the public part of the key. This also checks the private part.
+        serialization.load_pem_private_key(saved.private_key_pem.encode(), None)
+    except Exception as error:  # cryptography's errors have no common base class
+        raise ValueError("the certificate or its key is invalid") from error
+    if any(getattr(saved, field) != getattr(leaf, field) for field in Leaf.__struct_fields__):
+        raise ValueError("its fields do not match the certificate")
+    return leaf
+
+
 def hosts_of(leaf_pem: str) -> frozenset[str]:
     """Return a leaf's DNS names, wildcards and IP addresses; empty if it cannot be parsed."""
     try:
@@ -80,7 +96,7 @@ def signed_by(leaf_pem: str, root_pem: str, intermediates: tuple[str, ...] = ())
         try:
             issuer = x509.load_pem_x509_certificate(pem.encode())
             leaf.verify_directly_issued_by(issuer)
-        except (InvalidSignature, ValueError, TypeError):
+        except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError):
             continue
         if named is None or key_id_of(issuer) in (b"", named.key_identifier):
             return True

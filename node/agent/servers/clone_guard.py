@@ -18,6 +18,7 @@ from node.backend.rpc.client import ClientConnection
 from node.errors import ClonedHost, Refused, Unsupported
 from node.host.addresses import has_address
 from node.host.files import Unwritable, write_private
+from node.host.stored_files import read_stored_text
 from raftstate.model.reason_codes import PERMISSION_DENIED, UNSUPPORTED
 
 log = logging.getLogger("lictor.client")
@@ -35,7 +36,7 @@ _FROM_OLDER_SERVERS = (UNSUPPORTED, PERMISSION_DENIED)
 def reject_known_copy(data_dir: Path) -> None:
     """Raise ClonedHost if this node was found to be a copy."""
     if (file := data_dir / COPY_FILE).exists():
-        raise _copy_error(file, file.read_text())
+        raise _copy_error(file, file.read_text(errors="replace"))
 
 
 def _copy_error(file: Path, original: str) -> ClonedHost:
@@ -58,8 +59,7 @@ class CloneGuard:
         self._data_dir = data_dir
         self._node_id = node_id
         self._node_ttl_s = node_ttl_s
-        file = data_dir / SOURCE_FILE
-        self._source = file.read_text() if file.exists() else ""
+        self._source = read_stored_text(data_dir / SOURCE_FILE, "Unless this host is a copy of another, delete it")
         self._on_moved = on_moved
         """Called when this host turns out to be the original, at a new address."""
         self._on_copy = on_copy

@@ -16,8 +16,9 @@ from node.config.consul.parsed_config import classify_keys
 from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
 from node.config.trusted_network import trusts_network
 from node.host.directory import DATA_DIR, HostDirectory
-from node.host.files import read_json_file, write_public
+from node.host.files import write_public
 from node.host.host_tokens import MANAGEMENT, read_token
+from node.host.stored_files import json_of, read_stored
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT, DEFAULTS_FILE, Systemd, Unit, sidecar_unit_name
 from node.host.users import as_owner
@@ -103,5 +104,6 @@ def own_api() -> ApiClient:
 
 def shared_secret() -> str:
     """Return the secret of the `shared_token`, until this host has taken over; empty without ACLs."""
-    config = read_json_file(BESIDE_FILE, dict[str, Any]) or {}
+    advice = "Correct that place by hand, or restore the file"
+    config = read_stored(BESIDE_FILE, json_of(dict[str, Any]), advice) or {}
     return classify_keys(config).text("acl.tokens.initial_management")

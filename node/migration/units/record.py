@@ -12,7 +12,8 @@ import msgspec
 
 from node.api.client.client import ApiClient
 from node.api.client.tls_settings import TlsSettings
-from node.host.files import read_json_file, write_private
+from node.host.files import write_private
+from node.host.stored_files import json_of, read_stored
 from node.host.users import User
 
 ETC = Path("/etc/lictor")
@@ -63,7 +64,8 @@ class Record(msgspec.Struct, frozen=True):
 
 def read_record() -> Record | None:
     """Raises NodeError."""
-    return read_json_file(FILE, Record)
+    advice = "It is needed to finish or undo the migration. Correct that place by hand, or restore the file"
+    return read_stored(FILE, json_of(Record), advice)
 
 
 def save_record(record: Record) -> None:

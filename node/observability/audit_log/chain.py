@@ -6,6 +6,7 @@ is saved with the Raft log, does the same for its last lines.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Generator, Iterator
 from contextlib import suppress
@@ -18,7 +19,10 @@ import msgspec
 from node.backend.protocol.audit_log_rpcs import GAP, START, Record
 from node.host.files import write_private
 from node.host.log_files import LogFile, RotatedFile, rotated_files
+from node.host.stored_files import Damaged, decode_stored, json_of
 from raftstate.clock import utc_now
+
+log = logging.getLogger("lictor.audit_log")
 
 NEW = "new"
 ROTATED = "rotated"
@@ -123,13 +127,11 @@ class Chain:
             return
         self.is_new = True
         self._start_reason = NEW
-        with suppress(FileNotFoundError, ValueError):
-            saved = msgspec.json.decode(self._position_file.read_bytes(), type=Position)
-            if saved.name == self.position.name:
-                self.position = saved
-                self._saved = saved
-                self.is_new = False
-                self._start_reason = MISSING
+        if (saved := self._saved_position()) is not None and saved.name == self.position.name:
+            self.position = saved
+            self._saved = saved
+            self.is_new = False
+            self._start_reason = MISSING
         file = RotatedFile(self._settings, 0o600)
         try:
             file.reopen_if_rotated()
@@ -143,6 +145,17 @@ class Chain:
             file.close()
             raise
         self._file = file
+
+    def _saved_position(self) -> Position | None:
+        """Raises OSError."""
+        file = self._position_file
+        try:
+            return decode_stored(file, file.read_bytes(), json_of(Position), "The audit log begins a new chain")
+        except Damaged as error:
+            log.warning("%s", error)
+        except FileNotFoundError:
+            pass
+        return None
 
     def _resume(self, file: RotatedFile) -> None:
         """Continue after the last line, unless it is before the position: then the break must stay visible."""

@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from node.backend.protocol.history_rpcs import Coverage, Gap, WriteRecord
 from node.config.settings import HistorySettings
-from node.host.files import read_json_file, sync_directory, write_private
+from node.host.files import sync_directory, write_private
+from node.host.stored_files import read_or_set_aside
 from node.observability.history import older, streams
 from node.observability.history.segments import Segment, SegmentDamaged, SegmentFiles
 from node.security.ca.key_ring import KEY_BYTES, KeyRing, SealError
@@ -85,7 +86,8 @@ class Archive:
         self._tails: dict[str, Segment] = {}
 
     def _load(self) -> tuple[Manifest, bytes]:
-        if (manifest := read_json_file(self._path, Manifest)) is not None:
+        advice = "The history will be copied from the other servers, if there are any"
+        if (manifest := read_or_set_aside(self._path, Manifest, advice)) is not None:
             try:
                 return manifest, unseal(manifest.key, self._ring, HISTORY)
             except SealError:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.host.files import update_private
+from node.host.stored_files import read_or_ignore
 from node.processes.kubernetes.errors import IntegrationError
 from node.processes.kubernetes.pod_settings import JWT_DIR, SOCKET, STATE_DIR, instance_id_of, pod_variable
 from node.processes.sidecar.startup import RetryingApi
@@ -50,9 +51,9 @@ def enroll(cluster: str, define: Define) -> tuple[ApiClient, str]:
     It waits for the agent and the servers. Raises UserFacingError.
     """
     agent = RetryingApi(f"unix://{SOCKET}", unreachable_advice=_ADVICE)
-    if _LOGIN_FILE.exists():
+    if login := read_or_ignore(_LOGIN_FILE, _decode_login, "The pod logs in again"):
         try:
-            return _register(agent, json.loads(_LOGIN_FILE.read_bytes()), cluster, define)
+            return _register(agent, login, cluster, define)
         except Rejected as error:
             if error.reason != TOKEN_NOT_FOUND:
                 raise
@@ -62,6 +63,13 @@ def enroll(cluster: str, define: Define) -> tuple[ApiClient, str]:
 def is_unenrolled(error: UserFacingError) -> bool:
     """Whether an error from the agent means that this pod's registration or its ACL token no longer exists."""
     return isinstance(error, Rejected) and (error.status == 404 or error.reason == TOKEN_NOT_FOUND)
+
+
+def _decode_login(data: bytes) -> TokenRow:
+    login: TokenRow = json.loads(data)
+    if not (isinstance(login, dict) and login.keys() >= {"AccessorID", "SecretID"}):
+        raise ValueError("it has no token")
+    return login
 
 
 def _log_in(agent: ApiClient, cluster: str) -> TokenRow:

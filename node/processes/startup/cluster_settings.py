@@ -22,7 +22,8 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.shared import is_overridden, known, offers, shared_values, with_cluster
 from node.errors import NodeError
 from node.host.directory import StateDirectory
-from node.host.files import read_json_file, update_private
+from node.host.files import update_private
+from node.host.stored_files import read_or_set_aside
 from node.processes.startup.installation import Installation
 from node.processes.startup.servers_access import (
     ACL_POLICY,
@@ -37,6 +38,7 @@ from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.state.commands import SetClusterSetting
 
 log = logging.getLogger("lictor.configuration")
+_IF_DAMAGED = "Make sure that this node reaches its servers. Until then, only its own settings and policies apply"
 
 
 class SettingsFollower:
@@ -46,13 +48,16 @@ class SettingsFollower:
         """``config`` has the node's own values. Raises Unreadable."""
         self._installation = installation
         self._is_server = node.is_server
-        self._files = StateDirectory(node.data_dir)
-        self.settings = read_json_file(self._files.cluster_settings, ClusterSettings) or ClusterSettings()
+        files = StateDirectory(node.data_dir)
+        self._files = files
+        self.settings = read_or_set_aside(files.cluster_settings, ClusterSettings, _IF_DAMAGED) or ClusterSettings()
         self._saved_version = self.settings.version
         self._announced_version = self._saved_version
         self._own = shared_values(config, node) if node.is_server else {}
-        self._offered = read_json_file(self._files.offered_settings, dict[str, str]) or {}
-        self._saved_access = None if node.is_server else read_json_file(self._files.servers_access, AccessDefaults)
+        self._offered = read_or_set_aside(files.offered_settings, dict[str, str], _IF_DAMAGED) or {}
+        self._saved_access = (
+            None if node.is_server else read_or_set_aside(files.servers_access, AccessDefaults, _IF_DAMAGED)
+        )
         if installation.servers_access is None and not node.is_server:
             installation.servers_access = self._saved_access or installation.access_at_join()
         self._wake = asyncio.Event()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import ssl
 
@@ -9,6 +10,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import PkiError
 from node.security.tls.pem_files import KeyPair, read_key_pair, trust_file
 
+log = logging.getLogger("lictor.certificates")
 _VERSIONS = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 
 
@@ -40,12 +42,24 @@ class AlertingTls(ssl.SSLObject):
 
 def has_certificate(node: NodeConfig) -> bool:
     """False until a node has received its first certificate from the mesh CA. Handshakes fail until then."""
-    return not node.requests_api_certificate or os.path.exists(node.https_cert_file)
+    return not node.requests_api_certificate or _has_saved_pair(node)
 
 
 def has_https_certificate(node: NodeConfig) -> bool:
     """Like `has_certificate`, but also False until a node has received its first certificate from the node CA."""
-    return os.path.exists(node.https_files[0]) if node.renews_https_certificate else has_certificate(node)
+    return _has_saved_pair(node) if node.renews_https_certificate else has_certificate(node)
+
+
+def _has_saved_pair(node: NodeConfig) -> bool:
+    """A damaged certificate counts as missing, because the node requests a new one at every start."""
+    if not os.path.exists(node.https_files[0]):
+        return False
+    try:
+        read_key_pair(*node.https_files)
+    except PkiError as error:
+        log.warning("the saved HTTPS certificate will be replaced, so you can ignore this: %s", error)
+        return False
+    return True
 
 
 def https_context(node: NodeConfig) -> ssl.SSLContext:
@@ -81,7 +95,7 @@ def check_https_files(config: ClusterConfig) -> None:
             (node.https_port, (node.https_cert_file, node.https_key_file), https_key_pair),
             (node.grpc_tls_port, (node.grpc_tls_cert_file, node.grpc_tls_key_file), grpc_key_pair),
         ):
-            if port and all(os.access(file, os.R_OK) for file in files):
+            if port and all(os.access(file, os.R_OK) for file in files) and has_certificate(node):
                 read(node)
 
 

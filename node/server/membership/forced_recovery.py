@@ -17,8 +17,9 @@ from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
 from node.host.pipes import is_pipe
+from node.host.stored_files import Damaged, decode_stored, json_of
 from node.observability.history.archive import HISTORY
-from node.server.membership.rejoin import MarkerDamaged, RejoinMarker, unused_copy_name
+from node.server.membership.rejoin import RejoinMarker, unused_copy_name
 from raftstate.errors import DataDamaged, RaftError, StateMissing
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.salvage import Salvage
@@ -56,11 +57,10 @@ def read_recovery(disk: Disk, directory: Path) -> Recovery | None:
     """Return the membership that an operator has forced on this server, if any. Raises NodeError, OSError."""
     path = directory / RECOVERY_FILE
     try:
-        return msgspec.json.decode(disk.read(str(path)), type=Recovery)
+        data = disk.read(str(path))
     except FileNotFoundError:
         return None
-    except msgspec.MsgspecError as error:
-        raise NodeError(f"{path} is damaged ({error}): run `lictor operator raft recover -peers` again") from None
+    return decode_stored(path, data, json_of(Recovery), "Run `lictor operator raft recover -peers` again")
 
 
 def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) -> Members:
@@ -74,7 +74,7 @@ def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) 
     if os.path.isfile(path) or is_pipe(path):  # neither raises, even if the working directory is unreadable
         try:
             peers = msgspec.json.decode(path.read_bytes(), type=list[_Peer])
-        except (msgspec.MsgspecError, OSError) as error:
+        except (ValueError, OSError) as error:
             raise Refused(
                 f'{path} is not a list like [{{"id": "server-1", "address": "10.0.0.11:8300"}}]: {error}'
             ) from None
@@ -164,7 +164,7 @@ def _remove_damaged_marker(disk: Disk, data_dir: Path) -> None:
     marker = RejoinMarker(disk, data_dir)
     try:
         marker.read()
-    except MarkerDamaged:
+    except Damaged:
         disk.remove(marker.path)
 
 

@@ -48,7 +48,7 @@ def refuse_known_copy(node: NodeConfig) -> None:
     """Raise Refused if this server has ever found another one with its ID. Blocks on disk I/O."""
     file = node.data_dir / COPY_FILE
     if file.exists():
-        raise Refused(f"{file.read_text()}. If this one replaces the other for good, delete {file}")
+        raise Refused(f"{file.read_text(errors='replace')}. If this one replaces the other for good, delete {file}")
 
 
 def may_be_copy(config: ClusterConfig, node: NodeConfig) -> bool:

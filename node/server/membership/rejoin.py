@@ -26,6 +26,7 @@ import msgspec
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name, open_data_dir
 from node.errors import NodeError, Refused
+from node.host.stored_files import decode_stored, json_of
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.server.backend.peers import PeerConnections
 from node.server.membership.joining import query_members
@@ -43,19 +44,6 @@ _PEERS_ADVICE = (
 )
 
 
-class MarkerDamaged(NodeError):
-    """The marker is unreadable, so it is unknown whether this server may vote."""
-
-    code = "rejoin-marker"
-
-    def __init__(self, path: str, reason: str) -> None:
-        self.damage = f"{path} is unreadable ({reason})"
-        super().__init__(
-            f"{path} is damaged ({reason}); this server cannot start, because it may have lost its record of votes: "
-            "run `lictor operator raft recover` on this server again"
-        )
-
-
 class Marker(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     """The progress of a rejoin.
 
@@ -70,6 +58,13 @@ class Marker(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     """When this rejoin began, in seconds since the epoch, if it is an automatic repair."""
 
 
+def _decode_marker(data: bytes) -> Marker:
+    marker = json_of(Marker)(data)
+    if marker.stage not in STAGES or os.path.basename(marker.moved_to) != marker.moved_to:
+        raise ValueError(f"unknown stage {marker.stage!r}")
+    return marker
+
+
 class RejoinMarker:
     """The marker of one data directory. Call its methods while holding the directory's lock."""
 
@@ -79,18 +74,16 @@ class RejoinMarker:
         self.path = os.path.join(self._data_dir, "raft-rejoin")
 
     def read(self) -> Marker | None:
-        """Return the marker, if there is one. Raises MarkerDamaged, OSError."""
+        """Return the marker, if there is one. Raises Damaged, OSError."""
         try:
             data = self._disk.read(self.path)
         except FileNotFoundError:
             return None
-        try:
-            marker = msgspec.json.decode(data, type=Marker)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise MarkerDamaged(self.path, str(error)) from None
-        if marker.stage not in STAGES or os.path.basename(marker.moved_to) != marker.moved_to:
-            raise MarkerDamaged(self.path, f"unknown stage {marker.stage!r}")
-        return marker
+        advice = (
+            "This server cannot start, because it may have lost its record of votes: "
+            "run `lictor operator raft recover` on this server again"
+        )
+        return decode_stored(Path(self.path), data, _decode_marker, advice)
 
     def write(self, marker: Marker) -> None:
         """Write the marker durably. Raises OSError."""

@@ -15,19 +15,31 @@ import msgspec
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
-from node.host.files import read_json_file, write_private
+from node.host.files import write_private
+from node.host.stored_files import Damaged, json_of, read_stored
 from node.security.tls.contexts import TlsFiles
 from raftstate.raft.membership import CommittedMembers, Member
 
 log = logging.getLogger("lictor.server")
+_IF_DAMAGED = (
+    "Without it, this server may start an empty cluster. List the other servers in its configuration, make sure "
+    "that they have a leader, and then delete the file"
+)
 
 
 class RememberedMembers:
     """The file of one server. The constructor blocks on disk I/O, and raises Unreadable."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, is_needed: bool = False) -> None:
+        """``is_needed``: the server has no Raft data from which to replace a damaged file. Then it raises Damaged."""
         self._path = path
-        self.value = read_json_file(path, CommittedMembers)
+        self.value = None
+        try:
+            self.value = read_stored(path, json_of(CommittedMembers), _IF_DAMAGED)
+        except Damaged as error:
+            if is_needed:
+                raise
+            log.warning("%s is damaged (%s). The running server will replace it", path, error.problem)
         self._written = self.value
         self._writing = threading.Lock()
 

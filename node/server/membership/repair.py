@@ -20,10 +20,11 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
 from node.errors import NodeError, Refused, Unsupported
 from node.host.backup_files import LOCAL_DIRECTORY, UNIT_DIRECTORY, latest_backup
+from node.host.stored_files import Damaged
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.joining import RETRY_INTERVAL_S, committed_members
-from node.server.membership.rejoin import SET_ASIDE, Marker, MarkerDamaged, RejoinMarker
+from node.server.membership.rejoin import SET_ASIDE, Marker, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers, last_known_servers
 from raftstate.errors import DataDamaged
 from raftstate.model.reason_codes import DUPLICATE_SERVER, MAYBE_A_COPY
@@ -79,7 +80,7 @@ class Repair:
         )
 
     def _reject_second_repair(self) -> None:
-        with suppress(MarkerDamaged):
+        with suppress(Damaged):
             marker = self._marker.read()
             if marker is not None and abs(time.time() - marker.repaired_at) < REPAIR_INTERVAL_S:
                 raise Refused(

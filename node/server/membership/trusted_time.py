@@ -11,8 +11,9 @@ from pathlib import Path
 
 import msgspec
 
-from node.host.files import read_json_file, write_private
+from node.host.files import write_private
 from node.host.steady_clock import SAVED_STEP_S, SteadyClock
+from node.host.stored_files import read_or_set_aside
 from proxy.net.jobs import rounds
 from raftstate.clock import boot_clock
 
@@ -21,6 +22,11 @@ log = logging.getLogger("lictor.server")
 FILE = "clock.json"
 JUMP_S_MAX = 1.5 * SAVED_STEP_S
 """Enough for a restart just before the time would have been saved."""
+
+
+def saved_time(data_dir: Path) -> float:
+    """Return the last saved time in seconds since the epoch; 0 if there is none. Raises Unreadable."""
+    return read_or_set_aside(data_dir / FILE, float, "Make sure that this host's clock is right") or 0.0
 
 
 class TrustedTime:
@@ -34,7 +40,7 @@ class TrustedTime:
         """``median_s`` returns 0 if there is no majority. Blocks on disk I/O, and raises Unreadable."""
         self._path = data_dir / FILE
         self._median_s = median_s
-        self._steady = SteadyClock(JUMP_S_MAX, read_json_file(self._path, float) or time.time(), boot_clock())
+        self._steady = SteadyClock(JUMP_S_MAX, saved_time(data_dir) or time.time(), boot_clock())
 
     def now(self) -> datetime.datetime:
         """Return a time that has certainly passed."""

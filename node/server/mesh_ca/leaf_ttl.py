@@ -11,6 +11,7 @@ import logging
 from pathlib import Path
 
 from node.errors import NodeError
+from node.host.stored_files import Damaged, Unreadable, read_stored_text
 from node.server.mesh_ca.authority import MeshCa
 from raftstate.errors import RaftError
 from raftstate.model.values.durations import format_duration
@@ -25,9 +26,9 @@ async def apply_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> Non
     file = data_dir / "leaf-ttl"
     configured = format_duration(ttl_s)
     try:
-        last_applied = await asyncio.to_thread(_read, file)
-    except OSError as error:
-        log.warning("ca: cannot apply leaf_ttl, because %s cannot be read: %s", file, error.strerror)
+        last_applied = await asyncio.to_thread(read_stored_text, file, "Write the previous leaf_ttl into it")
+    except (Unreadable, Damaged) as error:
+        log.warning("ca: cannot apply leaf_ttl, because %s", error)
         return
     while last_applied not in ("", configured):
         try:
@@ -38,10 +39,3 @@ async def apply_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> Non
             await asyncio.sleep(RETRY_INTERVAL_S)
     if last_applied != configured:
         await asyncio.to_thread(file.write_text, configured)
-
-
-def _read(file: Path) -> str:
-    try:
-        return file.read_text().strip()
-    except FileNotFoundError:
-        return ""

@@ -14,6 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from node.host.files import file_name, make_private_directory, remove, write_private
+from node.host.stored_files import read_or_ignore
 from node.jobs import AgentJob
 from node.tasks import Tasks, wait_for_event
 from proxy.net.jobs import record_success
@@ -50,14 +51,12 @@ class CacheFiles:
 
     def load(self, folder: str, kind: type[T]) -> list[T]:
         """Return the content of a folder's files, and remove those that are damaged. Blocks on the disk."""
+        decode = msgspec.msgpack.Decoder(kind).decode
         contents = []
         for path in sorted((self._directory / folder).glob("*")):
-            try:
-                if path.suffix == ".cache":
-                    contents.append(msgspec.msgpack.decode(path.read_bytes(), type=kind))
-                    continue
-            except (OSError, ValueError, msgspec.DecodeError) as error:
-                log.warning("%s cannot be read and is removed from the cache: %s", path, error)
+            if path.suffix == ".cache" and (content := read_or_ignore(path, decode)) is not None:
+                contents.append(content)
+                continue
             with suppress(OSError):
                 path.unlink()  # damaged, or left by an interrupted write; it may hold a key
         return contents

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from node.agent.checks.ttl_states import TtlState
 from node.agent.store import SAVED_AGAIN, UNSAVED, AgentStore
-from node.host.files import read_json_file
+from node.host.stored_files import read_or_set_aside
 from tests.support.consul.life import deliberate
 from tests.support.consul.life.site import Site, State
 from tests.support.consul.life.steps import FILL, FREE, KILL, RELOAD, SERVICE, SIDECAR, Step
@@ -111,7 +111,7 @@ class Comparison:
     def _has_lictor_saved(self) -> bool:
         """It saves reports, and repeats failed writes, once a second."""
         file = self._lictor.disk.path / AGENT_FILES / "ttl-checks.json"
-        saved = {id: state.status for id, state in (read_json_file(file, dict[str, TtlState]) or {}).items()}
+        saved = {id: state.status for id, state in (read_or_set_aside(file, dict[str, TtlState], "") or {}).items()}
         log = self._lictor.client_log()
         return saved == self._reports and log.rfind(UNSAVED) <= log.rfind(SAVED_AGAIN)
 

@@ -8,10 +8,13 @@ import os
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from node.agent.proxy_config import leaf
 from node.errors import Busy
+from node.security.tls.pem_files import KeyPair
 from raftstate.clock import utc_now
+from raftstate.model.rows.certificates import Leaf
 from raftstate.state import commands
 from tests.support.api.http_api import Node
 from tests.support.api.sidecar_cache import Servers, agent, servers
@@ -165,3 +168,24 @@ async def test_expired_leaves_can_be_named(tmp_path: Path, servers: Servers, mon
     async with agent(tmp_path, servers) as node:
         monkeypatch.setattr("node.agent.proxy_config.leaf.utc_now", lambda: next_year)
         assert first.serial_number in await node.agent.leaves.serials_of("job-1")
+
+
+async def test_a_saved_leaf_with_a_flipped_bit_is_not_used(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        intact = (await deploy(node, "job-1")).leaf
+        (path,) = files(tmp_path)
+        data = path.read_bytes()
+        leaves = node.agent.leaves
+        assert leaves._load(("job", "job-1")) == intact
+        for position in range(0, len(data), 3):
+            path.write_bytes(data[:position] + bytes([data[position] ^ 1 << position % 8]) + data[position + 1 :])
+            if (loaded := leaves._load(("job", "job-1"))) is not None and leaves._is_current(loaded):
+                assert meaning_of(loaded) == meaning_of(intact), data[position - 30 : position + 1]
+
+
+def meaning_of(saved: Leaf) -> tuple[object, ...]:
+    """Omits the indexes, which are arbitrary."""
+    assert KeyPair(saved.cert_pem.encode(), saved.private_key_pem.encode()).problem() is None
+    chain = x509.load_pem_x509_certificates(saved.cert_pem.encode())
+    names = (saved.serial_number, saved.service, saved.service_uri, saved.valid_after, saved.valid_before)
+    return [item.tbs_certificate_bytes for item in chain], saved.private_key_pem, names

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from node.server.membership.rejoin import JOIN, LEAVE, Marker, MarkerDamaged, RejoinMarker
+from node.host.stored_files import Damaged
+from node.server.membership.rejoin import JOIN, LEAVE, Marker, RejoinMarker
 from raftstate.errors import JournalFailed, RaftError, Stopped
 from tests.support.promises import eventually
 from tests.support.raft.cluster import ReplicaCluster
@@ -101,7 +102,7 @@ def test_total_data_loss_does_not_prevent_rejoining() -> None:
 )
 def test_an_unreadable_marker_prevents_startup(content: bytes) -> None:
     marker = RejoinMarker(SimDisk.of({"/data/raft-rejoin": content}), DATA)
-    with pytest.raises(MarkerDamaged, match="lictor operator raft recover"):
+    with pytest.raises(Damaged, match="lictor operator raft recover"):
         marker.resume()
     marker.begin()
     assert marker.resume() == Marker(LEAVE)
