@@ -12,6 +12,7 @@ from cli.terminal.output import note
 from cli.terminal.output_files import write_output
 from node.host.directory_lock import directory_lock
 from node.host.files import is_stream
+from node.host.stored_files import json_of, read_stored
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):
@@ -71,12 +72,7 @@ class Progress:
     def _read(self) -> list[_Entry]:
         if is_stream(self._path):
             raise CliError(f"{self._path} is a device or a pipe. Pass a regular file with -progress FILE")
-        try:
-            return msgspec.json.decode(self._path.read_bytes(), type=list[_Entry])
-        except FileNotFoundError:
-            return []
-        except (OSError, ValueError, msgspec.DecodeError) as error:
-            raise CliError(f"{self._path} cannot be read: {error}. Delete it to begin with the first node") from None
+        return read_stored(self._path, json_of(list[_Entry]), "Delete it to begin with the first node") or []
 
     def _replace(self, own: list[_Entry]) -> None:
         """Replace this cluster's entry. The file is read again, because another upgrade may be running."""

@@ -17,7 +17,7 @@ from node.backend.acl.token_versions import TokenLookups, unconfirmed_versions
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, principal_of
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, OutdatedToken, PkiError, Refused
-from node.host.stored_files import Unreadable
+from node.host.stored_files import Damaged, Unreadable
 from node.server.backend.token_check import TokenCheck
 from raftstate.acl import DENY, READ
 from raftstate.model.rows.acl import MANAGEMENT_ID, Grants, Token
@@ -148,7 +148,7 @@ def test_agent_tokens_fall_back_to_the_default_and_replace_the_hashes_of_older_r
     with pytest.raises(KeyError):
         own.set("unknown", "secret")
     file.write_text("{")
-    with pytest.raises(PkiError, match="damaged"):
+    with pytest.raises(Damaged, match="damaged"):
         AgentTokens(file)
     with pytest.raises(Unreadable):
         AgentTokens(tmp_path)
