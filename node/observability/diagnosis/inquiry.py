@@ -14,8 +14,9 @@ from node.backend.selection.gateways import certificate_statuses_of
 from node.observability.diagnosis import ingress
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.collector import Collector
+from node.observability.diagnosis.collector.ends import End
 from node.observability.diagnosis.collector.mesh import collect_mesh, with_probes
-from node.observability.diagnosis.collector.path import End, PathCollector
+from node.observability.diagnosis.collector.path import PathCollector
 from node.observability.diagnosis.declared import DeclaredListener, object_id
 from node.observability.diagnosis.engine import Diagnosis
 from node.observability.diagnosis.evidence import Evidence

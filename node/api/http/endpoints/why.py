@@ -21,7 +21,7 @@ from node.backend.selection.gateways import entries_of, ingress_routes_to
 from node.errors import Refused
 from node.observability.diagnosis.collector import RESTRICTED
 from node.observability.diagnosis.collector.changes import recent_changes
-from node.observability.diagnosis.collector.path import End
+from node.observability.diagnosis.collector.ends import End
 from node.observability.diagnosis.collector.upstreams import behind_upstream, is_registered
 from node.observability.diagnosis.findings import CAUSES, Reason
 from node.observability.diagnosis.ingress import parse_url
