@@ -12,7 +12,8 @@ import aiohttp
 import psutil
 import pytest
 
-from cli.local.cluster.supervisor import NodeStatus, Supervisor
+from cli.local.cluster.status import NodeStatus
+from cli.local.cluster.supervisor import Supervisor
 from node.api.http.requests.context import HttpOptions
 from tests.chaos.support_chaos import leader_of, server_processes
 from tests.support.promises import PATIENCE_S

@@ -21,10 +21,11 @@ from cli.errors import UsageError
 from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
 from cli.local.cluster.hosts import Host, require_enforceable, wait_for_proxies
+from cli.local.cluster.nodes import STOP_TIMEOUT_S
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
 from cli.local.cluster.settling import settle_nodes
 from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth, expand_servers
-from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo, note
 from raftstate.model.proxy.request_tests import BLACKHOLE, RESET

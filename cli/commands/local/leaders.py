@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from cli.commands.local.selection import federation_of, layout_of, supervisor_of
 from cli.local.cluster.events import leads
 from cli.local.cluster.processes import DEAD, PAUSED
-from cli.local.cluster.supervisor import FOLLOWER, LEADER, Supervisor, leader_among
+from cli.local.cluster.status import FOLLOWER, LEADER, leader_among
+from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.flags import Args
 from cli.terminal.output import echo
 from node.host.stored_files import read_stored_text

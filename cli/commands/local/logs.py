@@ -17,8 +17,9 @@ from cli.errors import UsageError
 from cli.local.cluster.datacenters import Target, full_name
 from cli.local.cluster.log_lines import RANKS, fields_of, rank_of
 from cli.local.cluster.moves import IsCopy
+from cli.local.cluster.nodes import log_tail
 from cli.local.cluster.processes import DEAD
-from cli.local.cluster.supervisor import complete_name, log_tail
+from cli.local.cluster.status import complete_name
 from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import LEVELS, log_flags

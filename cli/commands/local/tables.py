@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from cli.local.cluster.processes import DEAD, PAUSED
-from cli.local.cluster.supervisor import NodeStatus
+from cli.local.cluster.status import NodeStatus
 from cli.terminal.output import Styled
 
 NODE_COLUMNS = ("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP")

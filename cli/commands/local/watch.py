@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from cli.commands.local.tables import NODE_COLUMNS, node_row
 from cli.errors import UserFacingError
 from cli.local.cluster.events import Event, Observation, events_between
-from cli.local.cluster.supervisor import NodeStatus, Supervisor, leader_among
+from cli.local.cluster.status import NodeStatus, leader_among
+from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.output import Styled, echo
 from cli.terminal.screen import live_table, plain_text, show_live

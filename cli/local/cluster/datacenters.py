@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
+from cli.local.cluster.node_faults import READY_TIMEOUT_S
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.processes import RUNNING
 from cli.local.cluster.signals import uninterrupted
-from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from node.waiting import polls
 from raftstate.model.values.address import host_port
 

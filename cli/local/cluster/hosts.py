@@ -7,9 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from cli.errors import CliError, UserFacingError
+from cli.local.cluster.node_faults import READY_TIMEOUT_S
 from cli.local.cluster.ports import listeners
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING
-from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from cli.local.cluster.workloads import PROXY, Workload
 from cli.terminal.output import one_line
 from node.host.stored_files import json_of, read_stored

@@ -23,7 +23,8 @@ from cli.errors import Rejected, UserFacingError
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_ports
 from cli.local.cluster.processes import PAUSED
-from cli.local.cluster.supervisor import NodeStatus, Supervisor
+from cli.local.cluster.status import NodeStatus
+from cli.local.cluster.supervisor import Supervisor
 from tests.support.nodes.teardown import ask_to_stop
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S, wait_until
