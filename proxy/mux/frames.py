@@ -48,7 +48,6 @@ HEADER_BYTES: Final = 8
 MAX_CONTROL_BYTES: Final = 1024
 """Longest payload of a frame that is not DATA."""
 CAUSE_CHARS_MAX: Final = 32
-MAX_DATA_BYTES: Final = (1 << 24) - 1
 COPY_BYTES: Final = 16 * 1024
 """Shorter pieces of DATA are copied, so that they do not keep the whole read buffer alive."""
 
@@ -141,11 +140,6 @@ class FrameParser:
         self._tail = b""
         self._data_left = 0
         self._data_stream = 0
-
-    @property
-    def held_bytes(self) -> int:
-        """Bytes kept for the next call: at most a header and a short payload."""
-        return len(self._tail)
 
     @property
     def between_frames(self) -> bool:

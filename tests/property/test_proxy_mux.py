@@ -51,7 +51,7 @@ def test_frames_round_trip_however_they_are_split(wanted: list[tuple[int, int, b
                 if kind == frames.DATA:
                     open_data = len(wanted[len(got)][2]) - len(payload)
                 got.append([kind, stream_id, bytes(payload)])
-        assert parser.held_bytes < frames.HEADER_BYTES + frames.MAX_CONTROL_BYTES
+        assert len(parser._tail) < frames.HEADER_BYTES + frames.MAX_CONTROL_BYTES
         position += step
     assert [tuple(each) for each in got] == wanted
 
@@ -63,7 +63,7 @@ def test_any_bytes_give_frames_or_an_error(chunks: list[bytes]) -> None:
         for chunk in chunks:
             for kind, _, payload in parser.feed(chunk):
                 assert kind == frames.DATA or len(payload) <= frames.MAX_CONTROL_BYTES
-            assert parser.held_bytes < frames.HEADER_BYTES + frames.MAX_CONTROL_BYTES
+            assert len(parser._tail) < frames.HEADER_BYTES + frames.MAX_CONTROL_BYTES
 
 
 @given(st.lists(st.binary(max_size=300), max_size=20), st.booleans())

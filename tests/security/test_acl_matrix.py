@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from node.api.http.endpoints.table import routes_by_name
 from node.api.http.requests.context import OPEN, HttpOptions
 from node.backend.acl.commands import STATE_DEPENDENT_PERMISSIONS, STATIC_PERMISSIONS
 from node.backend.protocol.wire import ACL_COMMANDS, SERVERS_ONLY
@@ -32,6 +31,7 @@ from tests.support.api.acl_matrix import (
 )
 from tests.support.api.http_api import Node
 from tests.support.api.permissions import Grant, all_but, grants_in
+from tests.support.api.routes import routes_by_name
 
 ALL_R = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 PROXY_R = 'service "web-sidecar-proxy" { policy = "read" }'

@@ -21,6 +21,9 @@ from tests.support.timing.loops import with_mesh
 from tests.support.trust.certs import TestCA
 from tests.support.trust.tls_peers import context
 
+MAX_DATA_BYTES = (1 << 24) - 1
+"""The most that the length field of a frame can hold."""
+
 
 async def knock(port: int, tls: ssl.SSLContext | None, data: bytes = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n") -> bytes:
     """Connect, send, and return what comes back until the end; ``b""`` when there is no entry."""
@@ -311,8 +314,8 @@ async def test_cross_signed_rotation_drops_nothing(mesh: Mesh) -> None:
         frames.frame(frames.OPEN, 1, b"backend") + frames.frame(frames.OPEN, 1, b"backend"),
         frames.frame(frames.OPEN, 1, b"backend") + frames.frame(frames.ACCEPT, 1),
         frames.frame(frames.OPEN, 1, b"backend")
-        + frames.header(frames.DATA, 1, frames.MAX_DATA_BYTES)
-        + bytes(frames.MAX_DATA_BYTES),
+        + frames.header(frames.DATA, 1, MAX_DATA_BYTES)
+        + bytes(MAX_DATA_BYTES),
         frames.frame(frames.OPEN, 1, b"backend") + frames.window(1, 1 << 31) * 2,
         frames.frame(frames.OPEN, 1, b"backend") + frames.frame(frames.FIN, 1) * 2,
     ],

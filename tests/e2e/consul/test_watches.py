@@ -16,7 +16,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from node.api.http.endpoints.table import routes_by_name
+from tests.support.api.routes import routes_by_name
 from tests.support.consul.differential.agents import product
 from tests.support.consul.differential.product import Product
 from tests.support.consul.differential.sequences import AREAS

@@ -25,7 +25,6 @@ import msgspec
 import pytest
 from dnslib import DNSRecord
 
-from node.api.http.endpoints.table import routes_by_name
 from node.backend.acl.tokens import using_token
 from node.backend.protocol.declarations import RPCS
 from node.errors import NodeError
@@ -35,6 +34,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import UpsertRole
 from raftstate.state.families import find_query, queries
 from tests.support.api.acl_matrix import REFUSED
+from tests.support.api.routes import routes_by_name
 from tests.support.nodes.large_site import LARGE_TOKEN, ROOT, Site, large_site
 
 pytestmark = pytest.mark.slow

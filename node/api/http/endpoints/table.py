@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import importlib
 
-from aiohttp import web
-
 from node.api.http.requests.context import Route
 
 ENDPOINT_MODULES = (
@@ -24,13 +22,3 @@ def all_routes() -> list[Route]:
     """Return every route, including those of the web UI."""
     modules = (*(f"node.api.http.endpoints.{name}" for name in ENDPOINT_MODULES), "node.api.http.ui.files")
     return [route for module in modules for route in importlib.import_module(module).routes.table]
-
-
-def canonical(path: str) -> str:
-    """Return a route's path as aiohttp names its resource: parameters without their patterns."""
-    return str(web.UrlDispatcher().add_resource(path).canonical)
-
-
-def routes_by_name() -> dict[str, Route]:
-    """Return every endpoint by method and path, such as ``GET /v1/kv/{key}``."""
-    return {f"{method} {canonical(route.path)}": route for route in all_routes() for method in route.methods}
