@@ -11,7 +11,7 @@ from pathlib import Path
 from node.agent.agent import LocalAgent
 from node.agent.host import Host
 from node.agent.sync import denied_services_warning
-from node.backend.acl.tokens import AccessControl
+from node.backend.acl.access_control import AccessControl
 from node.errors import NodeError
 from node.host.dns_forwarding import forwarding_warning
 from node.host.process_state.status import NAME_TAKEN

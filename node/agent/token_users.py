@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from node.agent.local import LocalState
 from node.agent.proxy_config.cache.tokens import SidecarTokens
-from node.backend.acl.tokens import AccessControl, lookup_key
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.tokens import lookup_key
 from node.backend.protocol.reports import TokenUser
 from raftstate.model.rows.catalog import ALL_GATEWAYS
 

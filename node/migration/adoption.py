@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from node.agent.checks.ttl_states import TTL_ADVICE, TtlState
 from node.agent.local import Owner
 from node.agent.store import SavedCheck, SavedService
-from node.backend.acl.tokens import AgentTokens
+from node.backend.acl.agent_tokens import AgentTokens
 from node.config.consul.agent import ConsulAgent
 from node.config.consul.persisted_tokens import read_persisted_tokens
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition

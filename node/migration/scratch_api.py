@@ -16,7 +16,8 @@ from node.agent.agent import LocalAgent
 from node.api.client.client import ApiClient
 from node.api.client.idle_connections import IdleConnections
 from node.api.http.app import create_app, create_runner
-from node.backend.acl.tokens import AccessControl, AgentTokens
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
 from node.config.agent_options import AgentOptions
 from node.server.migration.scratch import NODE, ScratchBackend, ScratchCluster
 

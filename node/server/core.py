@@ -8,9 +8,11 @@ from typing import Any
 
 import msgspec
 
+from node.backend.acl.access_control import create_token_resolver
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.management_token import initial_management_token
 from node.backend.acl.stored_rows import LocalRows
-from node.backend.acl.tokens import AgentTokens, create_token_resolver, initial_management_token
 from node.backend.interface import Applied
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults

@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token, without_acls
+from node.backend.acl.access_control import AccessControl, without_acls
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret, using_token
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.input.consul_json import loads
 from raftstate.model.proxy.sidecar_headers import ENVOY

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from node.backend.acl.tokens import load_secret
+from node.backend.acl.management_token import load_secret
 from node.config.file import parse_config
 from node.errors import PkiError
 from node.security.tls import certificates as pki

@@ -10,7 +10,9 @@ from typing import Any
 
 from playwright.async_api import Browser, Page
 
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver
 from tests.support.api.acl import ROOT, ask
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import PATIENCE_S

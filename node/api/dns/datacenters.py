@@ -16,8 +16,9 @@ from node.api.dns.directory import Directory
 from node.api.dns.dual_stack import wan_tags
 from node.api.dns.instances import Instances, remote_instances, tags_of
 from node.api.dns.response_cache import always_stale, depend_on
+from node.backend.acl.access_control import AccessControl
 from node.backend.acl.readable import can_read_imports
-from node.backend.acl.tokens import AccessControl, using_token
+from node.backend.acl.tokens import using_token
 from node.backend.fairness.subtasks import subtask
 from node.backend.interface import Backend, QueryResult
 from node.backend.selection.failover import execute_on_server

@@ -13,7 +13,7 @@ import msgspec
 from node.agent.proxy_config.cache.dns import DnsCache
 from node.api.dns.instances import Instances, Target, remote_instances, target_of
 from node.api.dns.response_cache import always_stale, depend_on
-from node.backend.acl.tokens import AccessControl
+from node.backend.acl.access_control import AccessControl
 from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, Reads
 from node.backend.selection.failover import execute_on_server

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from node.backend.acl.access_control import AccessControl
 from node.backend.acl.reading import FilteredBackend, Reader
-from node.backend.acl.tokens import AccessControl, Principal
+from node.backend.acl.tokens import Principal
 from node.backend.fairness.scheduler import batches
 from node.backend.interface import QueryResult, ReadMode, Reads
 from node.backend.selection.locality import Location, distance, location_of_instance, location_of_node

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from node.backend.acl.tokens import management_secret
+from node.backend.acl.management_token import management_secret
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
 from node.errors import NodeError

@@ -12,7 +12,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver
 from node.errors import Refused
 from node.server.acl_management.batch_writes import write_batch
 from raftstate.model.rows.acl import Policy

@@ -13,7 +13,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from node.agent.servers.backend import RpcBackend
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret, using_token
 from node.backend.protocol import wire
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetAutopilotSettings, TransferLeader

@@ -9,7 +9,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.api.http_api import Node, SigningBackend, TestCa, serving

@@ -21,7 +21,7 @@ from node.api.http.app import create_app, create_runner
 from node.api.http.requests.context import HttpOptions
 from node.api.http.server.front.guards import FrontOptions
 from node.api.http.server.front.runner import FrontRunner
-from node.backend.acl.tokens import AccessControl
+from node.backend.acl.access_control import AccessControl
 from node.config.agent_options import AgentOptions
 from node.errors import BadRequest
 from raftstate.model.rows.certificates import CARoot

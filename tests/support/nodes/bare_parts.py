@@ -11,7 +11,7 @@ from node.agent.proxy_config.builder import ProxyState
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.node import ClientNode
 from node.api.http.install import Controls
-from node.backend.acl.tokens import without_acls
+from node.backend.acl.access_control import without_acls
 from node.backend.interface import Backend
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import access_defaults

@@ -21,7 +21,8 @@ from msgspec.structs import replace
 from node.agent.proxy_config.cache import saved_view
 from node.agent.proxy_config.cache.files import CacheFiles
 from node.agent.proxy_config.cache.saved_view import SavedView, ViewFile
-from node.backend.acl.tokens import AccessControl, Principal, principal_of
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.tokens import Principal, principal_of
 from node.backend.interface import Backend
 from node.backend.state_reads.live_views import View, Views
 from node.backend.state_reads.views import canonical

@@ -12,8 +12,9 @@ from functools import partial
 import msgspec
 
 from node.agent.proxy_config.cache.files import CacheFiles
+from node.backend.acl.access_control import AccessControl
 from node.backend.acl.permissions import Permission, first_missing
-from node.backend.acl.tokens import AccessControl, Principal
+from node.backend.acl.tokens import Principal
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import record_success

@@ -30,9 +30,10 @@ from node.api.http.requests.permit import (
     require_permissions,
 )
 from node.api.http.responses.respond import INDEX_HEADER
+from node.backend.acl.access_control import AccessControl
 from node.backend.acl.permissions import denial_message, first_missing
 from node.backend.acl.reading import UNPRIVILEGED, Reader
-from node.backend.acl.tokens import AccessControl, Principal, caller_token, is_anonymous
+from node.backend.acl.tokens import Principal, caller_token, is_anonymous
 from node.errors import Refused
 from raftstate.acl import DENY
 

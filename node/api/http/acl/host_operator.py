@@ -18,7 +18,8 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.requests.context import Context
-from node.backend.acl.tokens import AccessControl, Principal, lookup_key, principal_of
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.tokens import Principal, lookup_key, principal_of
 from node.errors import Refused
 from node.host.directory import SERVICE_USER
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED

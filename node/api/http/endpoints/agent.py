@@ -40,8 +40,8 @@ from node.api.http.responses.agent import (
 from node.api.http.responses.respond import empty, filtered_by_acls, json_response
 from node.api.http.responses.wan_members import wan_members
 from node.api.http.writes.writing import body_as, request_id, write
+from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.acl.permissions import Permission
-from node.backend.acl.tokens import AgentTokens
 from node.backend.fairness.subtasks import gather
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.protocol.operator_rpcs import (

@@ -15,7 +15,9 @@ from node.api.http.requests.context import Context
 from node.api.http.requests.cross_site import reject_forged
 from node.api.http.requests.errors import HttpError
 from node.api.http.server.consul_fallback import forward
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver
 from node.errors import NodeError, NoPath, Refused, Unsupported
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.rows.link import Link

@@ -12,7 +12,7 @@ import pytest
 
 from node.agent.checks import manager, runner
 from node.agent.checks.runner import CheckResult
-from node.backend.acl.tokens import without_acls
+from node.backend.acl.access_control import without_acls
 from node.config.definitions.proxy import ProxyDefinition
 from node.config.definitions.services_and_checks import ServiceDefinition
 from raftstate.model.proxy.sidecar_headers import ENVOY

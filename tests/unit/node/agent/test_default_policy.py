@@ -6,7 +6,7 @@ import asyncio
 from contextlib import aclosing
 from pathlib import Path
 
-from node.backend.acl.tokens import without_acls
+from node.backend.acl.access_control import without_acls
 from raftstate.model.proxy.sidecar_headers import ENVOY
 from tests.support.api.http_api import serving
 from tests.support.promises import PATIENCE_S

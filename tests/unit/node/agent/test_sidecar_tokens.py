@@ -12,7 +12,9 @@ import aiohttp
 import pytest
 
 from node.api.http.requests.context import CONTEXT
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands

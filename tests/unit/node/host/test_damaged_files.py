@@ -24,7 +24,7 @@ from node.agent.proxy_config.cache.files import CacheFiles
 from node.agent.retired_proxies import RetiredProxies
 from node.agent.servers.clone_guard import SOURCE_FILE, CloneGuard
 from node.agent.servers.known_servers import KnownServers
-from node.backend.acl.tokens import AgentTokens
+from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.protocol.lineage import KnownLineage
 from node.config.local_cluster import node_tables
 from node.config.state_ownership import certified_name, store_certified_name

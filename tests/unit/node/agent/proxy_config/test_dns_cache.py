@@ -13,7 +13,9 @@ from msgspec.structs import replace
 
 from node.agent.proxy_config.cache import dns, files
 from node.agent.proxy_config.cache.dns import REFRESH_INTERVAL_S, DnsCache
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver
 from node.backend.state_reads.live_views import Views
 from node.config.agent_options import AgentOptions
 from node.errors import NodeError, Refused

@@ -12,7 +12,9 @@ from dnslib import RCODE
 
 from node.agent.proxy_config.cache import dns as cache
 from node.api.dns.server import DnsServer
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver
 from node.config.settings import DnsSettings
 from raftstate.state import commands
 from tests.support.api.acl import ROOT, token_with

@@ -13,8 +13,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from node.backend.acl import host_tokens, tokens
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.management_token import load_secret
 from node.backend.acl.token_versions import TokenLookups, unconfirmed_versions
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, principal_of
+from node.backend.acl.tokens import TokenResolver, hash_secret, principal_of
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, OutdatedToken, PkiError, Refused
 from node.host.stored_files import Damaged, Unreadable
@@ -33,15 +36,15 @@ READS_KEYS = 'key_prefix "" { policy = "read" }'
 def test_a_management_token_file_must_exist_be_private_and_long_enough(tmp_path: Path) -> None:
     file = tmp_path / "token"
     with pytest.raises(PkiError, match="cannot be read"):
-        tokens.load_secret(str(file))
+        load_secret(str(file))
     file.write_text("1234\n")
     file.chmod(0o700)
-    assert tokens.load_secret(str(file), chars_min=4) == "1234"
+    assert load_secret(str(file), chars_min=4) == "1234"
     with pytest.raises(PkiError, match="at least 5"):
-        tokens.load_secret(str(file), chars_min=5)
+        load_secret(str(file), chars_min=5)
     file.chmod(0o601)
     with pytest.raises(PkiError, match="read by others"):
-        tokens.load_secret(str(file), chars_min=4)
+        load_secret(str(file), chars_min=4)
 
 
 async def test_an_overlong_secret_is_refused_even_if_it_is_stored() -> None:

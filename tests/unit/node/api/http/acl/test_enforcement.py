@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from node.api.dns.server import DnsServer
 from node.api.http.endpoints.table import all_routes
-from node.backend.acl.tokens import AgentTokens, TokenResolver, hash_secret
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret
 from node.errors import NoLeader
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.kv import Session

@@ -10,7 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from node.api.http.acl import host_operator as operators
-from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.backend.acl.access_control import AccessControl
+from node.backend.acl.agent_tokens import AgentTokens
+from node.backend.acl.tokens import TokenResolver, hash_secret
 from node.errors import Refused
 from raftstate.acl import WRITE
 from tests.support.api.dns import LostServers
