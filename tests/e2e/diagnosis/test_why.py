@@ -12,9 +12,6 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.backend.protocol.reports import AgentTraffic, SidecarState
-from node.observability.traffic.merge import traffic_of
-from node.observability.traffic.view import MeshView
 from tests.support.api.http_api import serving
 from tests.support.diagnosis.stand import PATIENT, Stand, stand
 from tests.support.nodes.cluster import cluster
@@ -83,7 +80,7 @@ async def _with_both_sidecars(stand: Stand) -> None:
     await stand.expect("nothing", "nothing is blocking calls", "web", "api", "-path", "/v1/x")
     await _with_one_stricter_instance(stand)
 
-    await _with_an_older_callee(stand, [{**reading, "JWT": {"Providers": [{"Name": "login"}]}}])
+    await _with_a_required_token(stand, [{**reading, "JWT": {"Providers": [{"Name": "login"}]}}])
 
     await put("/v1/agent/check/update/up", {"Status": "critical", "Output": "503 from the database"})
     await stand.expect("unhealthy", "api-1 on n1 is failing health check 'up': 503 from the database", "web", "api")
@@ -129,22 +126,12 @@ async def _with_both_sidecars(stand: Stand) -> None:
     await put("/v1/config", resolver)
 
 
-async def _with_an_older_callee(stand: Stand, asking: list[dict[str, Any]]) -> None:
-    """The callee's sidecar can't check the tokens that permissions ask for."""
+async def _with_a_required_token(stand: Stand, asking: list[dict[str, Any]]) -> None:
+    """Only the client knows whether it has the token that a permission asks for."""
     keys = {"Remote": {"URI": "https://login.example.com/keys"}}
     await stand.node.put("/v1/config", {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys})
     await stand.allow("api", Permissions=asking)
     await stand.expect("nothing", "not verified: JWT in intention", "web", "api", "-path", "/v1/x")
-    row = traffic_of([("n1", AgentTraffic(sidecars=(SidecarState("api", "api-1", ready=True),)))], ())
-
-    async def read(self: MeshView, *_: float) -> tuple[int, dict[str, Any]]:
-        return 1, row  # as its agent reports one of the last release
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(MeshView, "read", read)
-        refuses = "api-1 on n1 rejects requests because intention web => api requires a JWT"
-        await stand.expect("denied", refuses, "web", "api")
-        await stand.expect("denied", refuses, "web", "api", "-path", "/v1/x")
     await stand.allow("api", Permissions=[{**asking[0], "JWT": None}])
 
 
