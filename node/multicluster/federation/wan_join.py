@@ -48,7 +48,7 @@ from proxy.net.jobs import rounds
 from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.reason_codes import SECURED
-from raftstate.model.values.address import split_host_port
+from raftstate.model.values.address import is_ip, split_host_port
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import SetLink
 from raftstate.state.replication_tables import replication_state
@@ -234,7 +234,7 @@ class WanJoin:
         self._require_enabled()
         node = self._local.node
         host, port = split_host_port(address, node.wan_port or WAN_PORT)
-        if not (host and 0 < port < 65536):
+        if not (host and 0 < port < 65536) or (":" in host and not is_ip(host)):
             raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
         token = self._own_token(host, token_text)
         self._require_valid_certificate()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from node.backend.rpc.join import server_addresses
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.config.file import parse_config
 from node.errors import NodeError
+from node.multicluster.federation.wan_join import WanJoin
 from node.server.membership.forced_recovery import parse_peers
 from raftstate.model.values.input_warnings import WarningsTo, lenient
 from raftstate.user_errors import UserFacingError
@@ -67,3 +69,10 @@ def test_a_forced_member_needs_a_port(tmp_path: Path) -> None:
 
 def test_stored_addresses_of_servers_keep_their_port() -> None:
     assert server_addresses(["fd00::1:8300"], is_stored=True) == [("fd00::1", 8300)]
+
+
+@pytest.mark.parametrize("address", ["host:123456", "host:http", "a:b:80"])
+async def test_a_wan_join_does_not_look_up_a_malformed_address(address: str) -> None:
+    joiner = Mock(_local=Mock(node=Mock(wan_port=0)), _own_token=Mock(side_effect=AssertionError("it went on")))
+    with pytest.raises(NodeError, match="is not an address"):
+        await WanJoin.join(joiner, address)
