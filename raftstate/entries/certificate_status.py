@@ -13,6 +13,7 @@ from raftstate.entries.gateway_status import Entries
 from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE, AcmeEntry
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry
 from raftstate.model.rows.acme import AcmeCertificate
+from raftstate.model.values.times import expiry_date, parse_time
 
 
 class CertificateStatus(msgspec.Struct, frozen=True):
@@ -81,18 +82,18 @@ def _status(row: AcmeCertificate, now: float, *, referenced: bool) -> Certificat
     is_served = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
     if row.problem and referenced:
         next_attempt = (
-            f"the next attempt is at {_format_time(row.retry_at)}"
+            f"the next attempt is at {expiry_date(parse_time(row.retry_at))}"
             if row.retry_at
             else "the order waits up to two minutes for this check to pass"
         )
-        until = f"; the current certificate expires on {_format_time(row.expires_at)}" if is_served else ""
+        until = f"; the current certificate expires on {expiry_date(parse_time(row.expires_at))}" if is_served else ""
         return CertificateStatus(
             row.name, is_served, row.problem, f"{row.problem}; {next_attempt}{until}", is_waiting=not row.retry_at
         )
     if is_served:
         is_due = referenced and datetime.fromisoformat(row.renew_at).timestamp() <= now
-        renewal = "is being renewed" if is_due else f"will be renewed around {_format_time(row.renew_at)}"
-        text = f"it expires on {_format_time(row.expires_at)} and {renewal}"
+        renewal = "is being renewed" if is_due else f"will be renewed around {expiry_date(parse_time(row.renew_at))}"
+        text = f"it expires on {expiry_date(parse_time(row.expires_at))} and {renewal}"
         return CertificateStatus(row.name, is_served, text=text)
     return CertificateStatus(
         row.name,
@@ -109,10 +110,6 @@ def status_field(status: CertificateStatus) -> dict[str, Any]:
     state = "True" if is_issued else "False"
     condition = {"Type": "Issued", "Status": state, "Reason": reason, "Message": status.text, "Resource": resource}
     return {"Conditions": [condition]}
-
-
-def _format_time(at: str) -> str:
-    return f"{datetime.fromisoformat(at):%Y-%m-%d %H:%M} UTC"
 
 
 def referenced_certificates(entries: Entries, gateway: str = "", listener: str = "") -> Iterator[str]:
