@@ -208,7 +208,7 @@ def rotate_token(args: Args) -> None:
         if not (file := token_path(directory, MANAGEMENT)).exists() or not agent_address(directory):
             raise CliError(f"{file} does not exist: run this on a server that `lictor setup` has set up")
         config, node = _load(args, directory)
-        api = Api(trusted_address(), token=file.read_text().strip())
+        api = Api(trusted_address(), token=read_token(directory, MANAGEMENT))
 
     def load_token() -> None:
         if config.acl_token_file:  # the agent accepts the token that it read from this file at its start
@@ -535,7 +535,7 @@ def _reject_missing_leader(api: Api) -> None:
 def _catalog_name(api: Api, directory: Path, node: NodeConfig) -> str:
     """Return the name under which the cluster lists this host. It may be about to follow a new hostname."""
     with as_owner(directory):
-        ids = [file.read_text().strip() for file in directory.glob("data/*/agent/node-id")]
+        ids = [file.read_text(errors="replace").strip() for file in directory.glob("data/*/agent/node-id")]
     rows = api.catalog.nodes().fetch()
     return next((str(row["Node"]) for row in rows if row["ID"] in ids), node.name)
 

@@ -33,6 +33,7 @@ from node.host.host_tokens import (
     service_token,
     token_path,
 )
+from node.host.stored_files import read_stored_text
 from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
 from node.host.users import as_owner
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
@@ -263,10 +264,10 @@ def _remove(args: Args, instance: str) -> None:
     directory, api = _host(args, instance)
     shared_file = _shared_file(directory, instance)
     with as_owner(directory):
-        service = shared_file.read_text().strip() if shared_file.exists() else ""
+        service = read_stored_text(shared_file, "Correct the service's name in it")
         token_file = token_path(directory, service_token(service) if service else instance_token(instance))
         if token_file.exists() and not (args.given("token") or args.given("token-file")):
-            api = api.copy_with(token=token_file.read_text().strip())
+            api = api.copy_with(token=read_stored_text(token_file, "Pass a token with -token-file"))
         was_added = bool(service) or token_file.exists()
     registration = fetch_registration(api, instance)
     if not (registration or was_added):

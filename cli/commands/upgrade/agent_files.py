@@ -41,7 +41,7 @@ def local_configuration(agent: AgentSelf, included: Sequence[str]) -> dict[str, 
 def _pid_of(agent: AgentSelf) -> int:
     """Return 0 unless this host has that agent: others may use the same path for their data. Raises OSError."""
     state = StateDirectory(Path(agent["DebugConfig"].get("DataDir", "")))
-    if state.node_id.read_text().strip() != agent["Config"]["NodeID"]:
+    if state.node_id.read_text(errors="replace").strip() != agent["Config"]["NodeID"]:
         return 0
     runs = (run for records in (state.process_records, UNIT_RECORDS) for run in read_runs(records / AGENT))
     return next((run.pid for run in runs if run.is_alive), 0)

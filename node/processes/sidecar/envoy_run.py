@@ -207,7 +207,7 @@ class EnvoyRun:
         return "public::" in listeners and (await self._admin_request(admin, "get", "ready")).strip() == "LIVE"
 
     def _admin_address(self) -> str:
-        return self._admin_file.read_text().strip() if self._admin_file.exists() else ""
+        return self._admin_file.read_text(errors="replace").strip() if self._admin_file.exists() else ""
 
     async def _admin_request(self, admin: aiohttp.ClientSession, method: str, path: str) -> str:
         address = self._admin_address()

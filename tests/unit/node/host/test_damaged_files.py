@@ -171,6 +171,12 @@ def test_a_damaged_list_of_backups_deletes_none(tmp_path: Path) -> None:
     assert all((tmp_path / name).exists() for name in names)
 
 
+def test_a_cluster_with_a_damaged_claim_adds_new_ones(tmp_path: Path) -> None:
+    path = saved(Layout(tmp_path).claims_file, b'"l\xefgs"\n')
+    ownership.claim(Layout(tmp_path), [tmp_path / "run"])
+    assert path.read_bytes() == b'"l\xefgs"\n"run"\n'
+
+
 def test_a_node_leaves_a_damaged_record_in_place(tmp_path: Path) -> None:
     path = saved(tmp_path / "cluster.json", json.dumps({"placement": 1}).encode())
     with pytest.raises(NodeError, match="is damaged"):
