@@ -24,7 +24,10 @@ def try_lock(file: int | IO[Any], *, shared: bool = False) -> bool:
 
 @contextmanager
 def directory_lock(directory: Path) -> Iterator[None]:
-    """Wait until no other command holds the lock, and hold it during the block. Raises OSError."""
+    """Wait until no other command holds the lock, and hold it during the block. Raises OSError.
+
+    Only a user who may read the directory can take it. Any user could take that of `cli.local.cluster.lock`.
+    """
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         wait_until(lambda: _may_proceed(descriptor), math.inf, what=f"another command that changes {directory}")
