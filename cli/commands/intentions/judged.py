@@ -16,13 +16,21 @@ JUDGED_FIELDS = {
     "service-defaults": {"Meta", "Destination"},
     "mesh": {"Meta", "TransparentProxy", "HTTP"},
     "terminating-gateway": {"Meta", "Services"},
+    "api-gateway": {"Meta"},
+    "ingress-gateway": {"Meta"},
+    "http-route": {"Meta", "Parents", "Hostnames"},
+    "tcp-route": {"Meta", "Parents", "Services"},
     "service-router": {"Meta", "Routes"},
     "service-splitter": {"Meta", "Splits"},
     "service-resolver": {"Meta", "Redirect", "Failover", "Subsets", "DefaultSubset"},
     "jwt-provider": {"Meta", "JSONWebKeySet", "Issuer", "Audiences", "Locations", "ClockSkewSeconds"},
 }
-"""By kind of entry. A protocol is judged only in part, so it is not listed."""
-_PARTS = {"Protocol": "whether the application speaks this Protocol"}
+"""By kind of entry. The fields in `_PARTS` are judged only in part, so they are not listed."""
+_PARTS = {
+    "Protocol": "whether the application speaks this Protocol",
+    "Listeners": "TLS, JWTs and limits in Listeners",
+    "Rules": "the filters in Rules that reject or redirect requests",
+}
 
 
 def unjudged(entry_changes: Iterable[Change], other_rows: Iterable[Row]) -> list[str]:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache, partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from node.observability.traffic.decisions import Decisions, Entries, Rules
 from node.observability.traffic.egress import CHAIN_KINDS
+from node.observability.traffic.gateway_changes import GatewayChange, changed_gateways
 from node.observability.traffic.request_rules import ALLOW_ALL, Rule, is_by_path, keeps_allowing, may_allow, reduced
 from node.observability.traffic.rerouting import Arrival, new_arrivals, plan_of
 from node.observability.traffic.simulate import Evidence
 from raftstate.entries.compiler import plain_plan
+from raftstate.entries.destination import stored_destination
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.entries.kinds.service_defaults import port_protocols
+from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
 from raftstate.entries.schema import BadEntry
 from raftstate.model.proxy.normalization import RequestNormalization
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan
@@ -52,15 +56,43 @@ class EntryChange:
         self.routed = sorted({name for kind, name in keys if kind in CHAIN_KINDS}) if reroutes else []
         """The services that `compare_plans` must be called for."""
         self.plans: dict[str, list[tuple[Plan, Plan | str]]] = {}
-        """By the key of a service: the changed plans that lead to it, each with its successor or an error."""
+        """By the key of a service: the changed plans that route to it, each with its successor or an error."""
         self.new_targets: set[str] = set()
+        self.gateways = changed_gateways(self._changed, before, after)
+        self.old_plan = cache(partial(self._usable_plan, before))
+        self.new_plan = cache(partial(self._usable_plan, after))
+        self._old_links, self._new_links = (_links(side) if self._changed else set() for side in (before, after))
+        self._lost_links = set() if ALL in self._new_links else self._old_links - self._new_links
+        self._lost_hosts = {
+            name
+            for kind, name in self._changed
+            if kind == "service-defaults" and _hosts(before.get((kind, name))) - _hosts(after.get((kind, name)))
+        }
 
     @property
     def matters(self) -> bool:
         """Whether any call may be affected."""
         defaults = (name for kind, name in self._changed if kind in ("service-defaults", "proxy-defaults"))
         is_normalized = self.normalizes_paths or self.normalizes_headers
-        return bool(self.plans or self.providers or is_normalized or any(map(self.protocols, defaults)))
+        if self.plans or self.gateways or self.providers or is_normalized:
+            return True
+        return any(map(self.protocols, defaults)) or bool(self._lost_links or self._lost_hosts)
+
+    def gateway_of(self, source: str) -> GatewayChange | None:
+        """Return how a caller forwards differently, if it is such a gateway."""
+        caller = Identity.named(source)
+        return None if caller.peer else self.gateways.get(caller.service)
+
+    def lost_egress(self, service: str) -> str:
+        """Return why terminating gateways may stop forwarding to a service that has no sidecar; or ``""``."""
+        key = name_key(service)
+        if key not in self._old_links and ALL not in self._old_links:
+            return ""
+        if key not in self._new_links and ALL not in self._new_links:
+            return "no terminating gateway would link it: keep the link"
+        if service in self._lost_hosts:
+            return "its Destination loses an address or its port, and hosts are not recorded: keep them"
+        return ""
 
     def compare_plans(self, service: str) -> None:
         """Add a service to `plans` if its calls are routed differently."""
@@ -79,6 +111,11 @@ class EntryChange:
         except BadEntry as error:
             return str(error)
 
+    def _usable_plan(self, entries: Entries, service: str) -> Plan:
+        """`plans` has the errors."""
+        plan = self._plan(service, entries)
+        return plain_plan(service, self._datacenter, "") if isinstance(plan, str) else plan
+
     def protocols(self, service: str) -> list[tuple[str, str]]:
         """Return the old and the new protocol of a service and of each of its ports, where these differ."""
         sides = self._before, self._after
@@ -86,6 +123,17 @@ class EntryChange:
         old_ports, new_ports = (dict(port_protocols(side.get(("service-defaults", service)))) for side in sides)
         found = [(old_ports.get(port, old), new_ports.get(port, new)) for port in ("", *old_ports, *new_ports)]
         return [(old, new) for old, new in found if old != new]
+
+
+def _links(entries: Entries) -> set[str]:
+    """Return the keys of the services that terminating gateways link."""
+    gateways = (entry for (kind, _), entry in entries.items() if kind == TERMINATING_GATEWAY.name)
+    return {name_key(item["Name"]) for entry in gateways for item in entry.get("Services") or ()}
+
+
+def _hosts(defaults: Mapping[str, Any] | None) -> set[tuple[str, int]]:
+    destination = stored_destination(defaults) if defaults else None
+    return {(host.lower().rstrip("."), destination.port) for host in destination.addresses} if destination else set()
 
 
 def _may_reject_more(old: Mapping[str, Any] | None, new: Mapping[str, Any] | None) -> bool:
@@ -115,12 +163,15 @@ class EntryDoubts:
     def sources_of(self, service: str) -> Iterable[str]:
         """Return a caller for each way in which the change may treat the callers of a service."""
         services = (service, *(self._change.new_targets if name_key(service) in self._change.plans else ()))
-        return sorted({source for name in services for source in self._decisions.sources_of(name)})
+        sources = {source for name in services for source in self._decisions.sources_of(name)}
+        return sorted({*sources, *self._change.gateways})
 
     def of_pair(self, source: str, service: str, spoken: str = "") -> Iterator[str]:
         """Yield why a pair's requests may be evaluated differently. ``spoken``: the protocol of its calls."""
         change = self._change
         instances = self._evidence.instances.get(service)
+        if not instances and (reason := change.lost_egress(service)) and self._passed(source, service, "", ""):
+            yield reason
         protocols = [] if instances and all(item.protocol for item in instances) else change.protocols(service)
         for old, new in protocols:
             if new == "http" and (old or spoken) in _HTTP2:
@@ -152,18 +203,27 @@ class EntryDoubts:
                 continue
             for arrival, is_intact in new_arrivals(old, new, service, method, path):
                 if remedy := self._remedy(source, service, (method, path), arrival, is_intact):
-                    target = describe_service(arrival.service, arrival.cluster)
-                    place = f"{target} as {arrival.path}" if arrival.path not in ("", path) else target
-                    yield f"the new routes of {old.service} may send it to {place}, which may deny it: {remedy}"
+                    yield _rerouted(old.service, path, arrival, remedy)
+        if gateway := self._change.gateway_of(source):
+            plans = self._change.old_plan, self._change.new_plan
+            for found, is_intact in gateway.new_arrivals(*plans, service, method, path):
+                if found is None and self._passed(source, service, method, path):
+                    yield f"{source} may no longer have a route for it: keep its listener, hostname and match"
+                elif found and (remedy := self._remedy(source, service, (method, path), found, is_intact)):
+                    yield _rerouted(source, path, found, remedy)
+
+    def _passed(self, source: str, service: str, method: str, path: str) -> list[Rule]:
+        """Return the rules that a request may have passed; none if it is denied already."""
+        if self._audits(self._before, source, service) or not self._sees(service):
+            return [ALLOW_ALL]
+        rules = [self._reduced(old.rule, method, path) for old, _ in self._decisions.between(source, service)]
+        return rules if any(map(may_allow, rules)) else []
 
     def _remedy(self, source: str, service: str, request: tuple[str, str], arrival: Arrival, is_intact: bool) -> str:
         """Return an empty text if the request certainly passes there, or is denied already."""
         method, path = request
         target = arrival.service
-        passed = [self._reduced(old.rule, method, path) for old, _ in self._decisions.between(source, service)]
-        if self._audits(self._before, source, service) or not self._sees(service):
-            passed = [ALLOW_ALL]
-        if not any(map(may_allow, passed)):
+        if not (passed := self._passed(source, service, method, path)):
             return ""
         if peer_of(arrival.cluster):
             return "check the peer's intentions, which are not known here"
@@ -189,3 +249,9 @@ class EntryDoubts:
     def _audits(self, rules: Rules, source: str, service: str) -> bool:
         is_audit_mode = not self._evidence.ignores_audit and rules.mode_of(service) == AUDIT
         return is_audit_mode and not Identity.named(source).peer
+
+
+def _rerouted(router: str, path: str, arrival: Arrival, remedy: str) -> str:
+    target = describe_service(arrival.service, arrival.cluster)
+    place = f"{target} as {arrival.path}" if arrival.path not in ("", path) else target
+    return f"the new routes of {router} may send it to {place}, which may deny it: {remedy}"

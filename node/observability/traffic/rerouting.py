@@ -36,52 +36,55 @@ def plan_of(service: str, entries: Entries, datacenter: str) -> Plan:
 
 def new_arrivals(old: Plan, new: Plan, service: str, method: str, path: str) -> Iterator[tuple[Arrival, bool]]:
     """Yield the new ways of a request that has arrived at ``service``, and whether it stays as it was recorded."""
-    for sent in _origins(old, path):
-        before = list(_arrivals(old, method, sent))
-        recorded = [item for item in before if _is_at(item, service, path)]
-        for item in _arrivals(new, method, sent) if recorded else ():
+    for sent in origins(routes_of(old), path):
+        before = list(arrivals(old, method, sent))
+        recorded = [item for item in before if is_at(item, service, path)]
+        for item in arrivals(new, method, sent) if recorded else ():
             if item not in before:
                 yield item, all((item.path, item.edits) == (other.path, other.edits) for other in recorded)
 
 
-def _is_at(arrival: Arrival, service: str, path: str) -> bool:
+def is_at(arrival: Arrival, service: str, path: str) -> bool:
+    """Whether an arrival may be that of a recorded request."""
     return name_key(arrival.service) == name_key(service) and (not path or arrival.path in ("", path))
 
 
-def _routes(plan: Plan) -> Sequence[Route]:
+def routes_of(plan: Plan) -> Sequence[Route]:
+    """Return a plan's routes. The last one takes all requests."""
     start = plan.nodes[plan.start]
     return start.routes if isinstance(start, RouterNode) else [Route(Match(), plan.start)]
 
 
-def _origins(plan: Plan, path: str) -> list[str]:
+def origins(routes: Sequence[Route], path: str) -> list[str]:
     """Return the paths that a caller may have sent."""
-    origins = [path]
-    for route in _routes(plan) if path else ():
+    found = [path]
+    for route in routes if path else ():
         rewrite = route.prefix_rewrite
         prefix = route.match.path_prefix
         if not rewrite or overlap(exact_regex(path), f"{escaped(rewrite)}.*") is Overlap.NONE:
             continue
         if route.match.path_exact:
-            origins.append(route.match.path_exact)
+            found.append(route.match.path_exact)
         elif path.startswith(rewrite):
             rest = path.removeprefix(rewrite)
-            origins += (prefix + rest, f"{prefix.removesuffix('/')}/{rest}")
+            found += (prefix + rest, f"{prefix.removesuffix('/')}/{rest}")
         else:
-            origins.append("")
-    return list(dict.fromkeys(origins))
+            found.append("")
+    return list(dict.fromkeys(found))
 
 
-def _arrivals(plan: Plan, method: str, path: str) -> Iterator[Arrival]:
+def arrivals(plan: Plan, method: str, path: str) -> Iterator[Arrival]:
+    """Yield each way in which a plan may deliver a request."""
     undecided: list[str] = []
-    routes = _routes(plan)
+    routes = routes_of(plan)
     for route in routes:
-        matched = Overlap.ALL if route is routes[-1] else _matched(route.match, method, path)
-        if matched is Overlap.NONE:
+        share = Overlap.ALL if route is routes[-1] else matched(route.match, method, path)
+        if share is Overlap.NONE:
             continue
-        if matched is Overlap.SOME:
+        if share is Overlap.SOME:
             undecided.append(repr(route.match))
-        rewritten = _rewritten(route, path)
-        rewrite = [repr((route.match, route.prefix_rewrite))] if route.prefix_rewrite and not rewritten else []
+        new_path = rewritten(route, path)
+        rewrite = [repr((route.match, route.prefix_rewrite))] if route.prefix_rewrite and not new_path else []
         node = plan.nodes[route.next_node]
         for split in node.splits if isinstance(node, SplitterNode) else [Split(100.0, route.next_node)]:
             resolver = plan.nodes[split.next_node]
@@ -89,12 +92,13 @@ def _arrivals(plan: Plan, method: str, path: str) -> Iterator[Arrival]:
             edits = (*rewrite, *(repr(item) for item in (route.request_headers, split.request_headers) if item))
             for rank, target in enumerate(plan.targets[id] for id in (resolver.target, *resolver.failover)):
                 conditions = (*undecided, repr((split.weight, bool(rank), target.subset_filter)))
-                yield Arrival(target.service, target.cluster, rewritten, edits, conditions)
-        if matched is Overlap.ALL:
+                yield Arrival(target.service, target.cluster, new_path, edits, conditions)
+        if share is Overlap.ALL:
             return
 
 
-def _matched(match: Match, method: str, path: str) -> Overlap:
+def matched(match: Match, method: str, path: str) -> Overlap:
+    """Return how many of the requests with a method and a path satisfy a match."""
     if method and match.methods and method not in match.methods:
         return Overlap.NONE
     literal = match.path_exact or match.path_prefix
@@ -109,7 +113,8 @@ def _matched(match: Match, method: str, path: str) -> Overlap:
     return Overlap.SOME if is_undecided and by_path is Overlap.ALL else by_path
 
 
-def _rewritten(route: Route, path: str) -> str:
+def rewritten(route: Route, path: str) -> str:
+    """Return the path that a route forwards."""
     rewrite = route.prefix_rewrite
     if not rewrite or route.match.path_exact:
         return rewrite or path

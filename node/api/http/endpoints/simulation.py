@@ -19,7 +19,7 @@ from node.api.http.reads.call_evidence import (
     gaps_of,
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
-from node.api.http.reads.entry_effects import entry_change, entry_effects
+from node.api.http.reads.entry_effects import entry_change, entry_effects, hidden_gateway_effects
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
@@ -151,6 +151,7 @@ async def _predict(
     if (complete := await with_hidden_rules(origin, proposal)) is not None:
         rules = complete.rules(None, ctx.default_allow, default_allow)
         effects += await wildcard_effects(viewer, WildcardChange(*rules, ignores_audit=body.ignore_audit), since)
+    effects += hidden_gateway_effects(origin, proposal)
     entries = entries or await entry_change(proposal, ctx.datacenter)
     if entries.matters:
         rules = proposal.rules(None, ctx.default_allow, default_allow)

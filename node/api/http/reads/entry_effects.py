@@ -1,4 +1,4 @@
-"""The rows of a prediction for changed routes, protocols, request normalization and JWT providers."""
+"""The rows of a prediction for changed routes, gateways, protocols, request normalization and JWT providers."""
 
 from __future__ import annotations
 
@@ -7,15 +7,19 @@ from collections.abc import Iterator
 
 from node.api.http.reads.call_evidence import call_evidence, calls_with_paths, evidence_of_older_servers
 from node.api.http.reads.call_viewer import Viewer
+from node.api.http.requests.context import Context
 from node.backend.fairness.scheduler import batches
 from node.backend.protocol.call_rpcs import RememberedPair
 from node.observability.traffic.decisions import Rules
 from node.observability.traffic.entry_changes import EntryChange, EntryDoubts
+from node.observability.traffic.gateway_changes import gateways_of
 from node.observability.traffic.merge import seen_pair
 from node.observability.traffic.proposal import Proposal
 from node.observability.traffic.recent_calls import is_recent, requests_since
 from node.observability.traffic.simulate import DEPENDS, Effect, Evidence
+from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.mesh import normalization_of
+from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.model.rows.intention import WILDCARD
 from raftstate.model.values.name_case import name_key
 
@@ -27,6 +31,18 @@ async def entry_change(proposal: Proposal, datacenter: str) -> EntryChange:
         for service in services:
             change.compare_plans(service)
     return change
+
+
+def hidden_gateway_effects(ctx: Context, proposal: Proposal) -> Iterator[Effect]:
+    """Yield a row for each changed gateway whose stored entries the token cannot read, and so cannot compare."""
+    before, after = proposal.entries_before, proposal.entries_after
+    keys = [] if before is after else [key for key in {*before, *after} if before.get(key) != after.get(key)]
+    terminating = {name for kind, name in keys if kind == TERMINATING_GATEWAY.name}
+    for name in sorted(gateways_of(keys, before, after) | terminating):
+        hides_routes = (API_GATEWAY.name, name) in after and not ctx.may_read("mesh", "")
+        if hides_routes or not ctx.may_read("service", name):
+            reason = f"the token cannot read the entries of {name}: use one with mesh:read, and service:read on it"
+            yield Effect(name, WILDCARD, DEPENDS, "", "", 0, "", reason)
 
 
 async def entry_effects(
@@ -44,7 +60,9 @@ async def entry_effects(
     )
     doubts = EntryDoubts(change, *rules, evidence, viewer.sees_service)
     rerouted = {
-        pair.destination for pair in filter(viewer.sees, known.pairs) if name_key(pair.destination) in change.plans
+        pair.destination
+        for pair in filter(viewer.sees, known.pairs)
+        if name_key(pair.destination) in change.plans or change.gateway_of(pair.source)
     }
     detailed = await calls_with_paths(ctx, viewer.origin, rerouted)
     pairs = [pair for pair in known.pairs if pair.destination not in detailed]

@@ -11,6 +11,7 @@ import pytest
 
 from cli.main import main
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import PATIENCE_S
 
@@ -46,6 +47,28 @@ def intentions(name: str, **source: Any) -> Entry:
 
 def prefixes(*paths: str, **fields: Any) -> list[Entry]:
     return [{"Action": "allow", "HTTP": {"PathPrefix": path}, **fields} for path in paths]
+
+
+def rule(prefix: str, service: str, **filters: Any) -> Entry:
+    matches = [{"Path": {"Match": "prefix", "Value": prefix}}]
+    return {"Matches": matches, "Services": [{"Name": service}], "Filters": filters}
+
+
+def route(*rules: Entry, name: str = "site", **fields: Any) -> Entry:
+    return {"Kind": "http-route", "Name": name, "Parents": [{"Name": "web"}], "Rules": rules, **fields}
+
+
+def ingress(service: str, **fields: Any) -> Entry:
+    listener = {"Port": 8080, "Protocol": "http", "Services": [{"Name": service, **fields}]}
+    return {"Kind": "ingress-gateway", "Name": "web", "Listeners": [listener]}
+
+
+def links(*names: str) -> Entry:
+    return {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": name} for name in names]}
+
+
+def destination(*addresses: str) -> Entry:
+    return defaults("cache", "tcp", Destination={"Addresses": addresses, "Port": 6379})
 
 
 STORED = [
@@ -88,10 +111,41 @@ CASES: list[tuple[list[Entry], set[str]]] = [
     ([PROVIDER | {"Audiences": ["a", "b"]}], set()),
     ([PROVIDER | {"Name": "unused"}], set()),
 ]
+GATEWAY = {"Kind": "api-gateway", "Name": "web", "Listeners": [{"Name": "http", "Port": 80, "Protocol": "http"}]}
+ORDERS = rule("/api/", "api", URLRewrite={"Path": "/orders/"})
+SHOP = rule("/old/", "shop")
+GATEWAY_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([route(SHOP, ORDERS)], set()),
+    ([route(rule("/api/", "api", URLRewrite={"Path": "/v2/"}), SHOP)], {"api"}),
+    ([route(rule("/api/", "api", URLRewrite={"Path": "/v3/"}), SHOP)], set()),
+    ([route(rule("/api/", "api", URLRewrite={"Path": {"ReplaceFullPath": "/v2"}}), SHOP)], {"api"}),
+    ([route(rule("/api/", "api"), SHOP)], {"api"}),
+    ([route(rule("/api/", "closed"), SHOP)], {"api"}),
+    ([route(rule("/api/", "open"), SHOP)], set()),
+    ([route(ORDERS, rule("/old/", "shop", URLRewrite={"Path": "/other/"}))], {"shop"}),
+    ([route(ORDERS, rule("/old/", "shop", RetryFilter={"NumRetries": 2, "RetryOnStatusCodes": [503]}))], set()),
+    ([route(ORDERS)], {"shop"}),
+    ([route(ORDERS, rule("/", "shop"))], set()),
+    ([route(ORDERS, SHOP, Hostnames=["shop.example"])], {"api", "shop"}),
+    ([route(rule("/", "closed"), rule("/unused/", "closed"), name="more")], set()),
+    ([route(rule("/api/7", "closed"), name="more")], {"api"}),
+    ([GATEWAY | {"Listeners": [{"Name": "tcp", "Port": 80, "Protocol": "tcp"}]}], {"api", "shop"}),
+    ([links("etcd")], {"cache"}),
+    ([links("*")], set()),
+    ([links("cache", "etcd", "more")], set()),
+    ([defaults("cache", "tcp")], {"cache"}),
+    ([destination("b.example")], {"cache"}),
+    ([destination("a.example", "b.example")], set()),
+]
+INGRESS_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([ingress("*")], set()),
+    ([ingress("open")], {"api"}),
+    ([ingress("api", MaxConnections=10)], set()),
+]
 
 
-async def prepare(node: Node) -> None:
-    for entry in STORED:
+async def prepare(node: Node, *more: Entry) -> None:
+    for entry in (*STORED, *more):
         await node.put("/v1/config", entry)
     for service, path in CALLS.items():
         requests = (ObservedRequest("GET", path, 2e9),) if path else ()
@@ -104,17 +158,28 @@ async def prepare(node: Node) -> None:
                 index, pairs = answer.headers["X-Consul-Index"], (await answer.json())["Pairs"]
 
 
-async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("stored", "cases"),
+    [
+        ([], CASES),
+        ([GATEWAY, route(ORDERS, SHOP), destination("a.example"), links("cache", "etcd")], GATEWAY_CASES),
+        ([ingress("api")], INGRESS_CASES),
+    ],
+    ids=["sidecars", "gateways", "ingress"],
+)
+async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(
+    tmp_path: Path, stored: list[Entry], cases: list[tuple[list[Entry], set[str]]]
+) -> None:
     async with serving(tmp_path) as node:
-        await prepare(node)
+        await prepare(node, *stored)
         found = []
-        for entries, _ in CASES:
+        for entries, _ in cases:
             async with node.http.put(f"{node.url}/v1/mesh/simulate", json={"ConfigEntries": entries}) as answer:
                 assert answer.status == 200, await answer.text()
                 found.append(
                     (entries, {row["Destination"] for row in await answer.json() if row["Effect"] != "allowed"})
                 )
-        assert [case for case in found if case not in CASES] == []
+        assert [case for case in found if case not in cases] == []
 
 
 async def test_the_gate_fails_for_a_router_and_names_what_it_does_not_judge(
@@ -122,7 +187,7 @@ async def test_the_gate_fails_for_a_router_and_names_what_it_does_not_judge(
 ) -> None:
     monkeypatch.setattr("cli.commands.intentions.prediction.REPORTS_S", 0.0)
     file = tmp_path / "mesh.json"
-    gateway = {"Kind": "ingress-gateway", "Name": "edge"}
+    gateway = ingress("open") | {"Name": "edge"}
     entries = [*STORED, router("/orders/", PrefixRewrite="/v2/orders/"), gateway, resolver(ConnectTimeout="3s")]
     file.write_text(json.dumps({"ConfigEntries": entries, "KV": {"color": "red"}}))
     async with serving(tmp_path) as node:
@@ -131,4 +196,30 @@ async def test_the_gate_fails_for_a_router_and_names_what_it_does_not_judge(
         assert await asyncio.to_thread(main, words) == 2
     out, err = capsys.readouterr()
     assert "may send it to api as /v2/orders/" in out
-    assert "not judged: ingress-gateway edge; service-resolver api (ConnectTimeout); key color." in err
+    assert "not judged: ingress-gateway edge (TLS, JWTs and limits in Listeners); service-resolver api " in err
+    assert "service-resolver api (ConnectTimeout); key color." in err
+
+
+async def test_the_gate_fails_for_a_file_with_only_a_route(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.commands.intentions.prediction.REPORTS_S", 0.0)
+    file = tmp_path / "route.json"
+    file.write_text(json.dumps(route(rule("/api/", "api", URLRewrite={"Path": "/v2/"}))))
+    async with serving(tmp_path) as node:
+        await prepare(node, GATEWAY, route(ORDERS))
+        words = ["intentions", "simulate", "-detailed-exitcode", f"-http-addr={node.url}", str(file)]
+        assert await asyncio.to_thread(main, words) == 2
+    assert "may send it to api as /v2/7" in capsys.readouterr().out
+
+
+async def test_a_token_that_cannot_read_the_stored_routes_gets_no_all_clear(tmp_path: Path) -> None:
+    services = 'service_prefix "" { policy = "read" }'
+    async with guarded(tmp_path) as node:
+        for entry in defaults("api", "http"), GATEWAY, route(ORDERS):
+            assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+        for rules, is_hidden in (services, True), ('mesh = "read"', True), (f'{services}\nmesh = "read"', False):
+            token = await token_with(node.backend, rules)
+            body = {"ConfigEntries": [route(rule("/api/", "api"))]}
+            status, text, _ = await ask(node, "PUT", "/v1/mesh/simulate", token, json=body)
+            assert (status, "cannot read the entries of web" in text) == (200, is_hidden)
