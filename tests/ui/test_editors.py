@@ -218,6 +218,25 @@ async def test_an_unchanged_object_is_not_written_and_a_deleted_one_is_kept(
         assert TYPED in await stored.text()
 
 
+@pytest.mark.parametrize("name", ["policy", "role", "token", "intention"])
+async def test_a_description_keeps_its_line_breaks(node: Node, page: Page, name: str) -> None:
+    editor = EDITORS[name]
+    assert editor.create is not None
+    method, path, body = editor.create
+    body = body | {"Description": "first\nsecond"} | ({"Name": "lines"} if "Name" in body else {})
+    if name == "intention":
+        await call(node, "DELETE", "/v1/config/service-intentions/api")
+    editor = await store(node, editor._replace(create=(method, path, body)))
+    field = await open_editor(page, editor)
+    await expect(field).to_have_value("first\nsecond")
+    await field.press("Control+End")
+    await field.press("!")
+    await click(page, "Save")
+    await expect(page.locator("#toasts > *").first).to_be_visible()
+    assert (await call(node, "GET", editor.path))["Description"] == "first\nsecond!"
+    await call(node, "DELETE", editor.path)
+
+
 async def test_saving_a_deleted_token_does_not_log_out(node: Node, page: Page) -> None:
     editor = await store(node, EDITORS["token"])
     await page.route("**/v1/acl/tokens?*", lambda _: None)  # the page does not learn of the deletion

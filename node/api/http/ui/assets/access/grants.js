@@ -9,8 +9,8 @@ import { tags } from "../parts/badge.js";
 export const accessLink = (what, id) => `/ui/access?${new URLSearchParams({ [what]: id })}`;
 export const listLink = (what) => `/ui/access?${new URLSearchParams({ show: what })}`;
 
-/** Normalize text as a single-line input does. */
-export const oneLine = (text) => text.replace(/[\r\n]/g, "").trim();
+/** Normalize text as a description's field does. */
+export const asTyped = (text) => text.replace(/\r\n?/g, "\n").trim();
 
 const SHOWN = 6;
 

@@ -11,7 +11,7 @@ import { field, form } from "../parts/form.js";
 import { plural } from "../parts/format.js";
 import { historyButton } from "../history/list.js";
 import { toast } from "../parts/toast.js";
-import { accessLink, listLink, oneLine } from "./grants.js";
+import { accessLink, asTyped, listLink } from "./grants.js";
 
 const MANAGEMENT = "00000000-0000-0000-0000-000000000001";
 const FRESH = 'service "web" {\n  policy = "write"\n}\nkey_prefix "web/" {\n  policy = "read"\n}\n';
@@ -39,7 +39,7 @@ export const policyTable = {
 export async function editPolicy(page, id) {
   const fixed = id === MANAGEMENT;
   const name = field("name", "Name", { required: true });
-  const description = field("description", "Description", {});
+  const description = field("description", "Description", { lines: 2 });
   const rules = checkedText({
     label: "Rules",
     hint: "HCL or JSON",
@@ -58,7 +58,7 @@ export async function editPolicy(page, id) {
   const mine = draft({
     what: "policy",
     id,
-    content: (row) => [row.Name, oneLine(row.Description), row.Rules.replaceAll("\r\n", "\n")],
+    content: (row) => [row.Name, asTyped(row.Description), row.Rules.replaceAll("\r\n", "\n")],
     current: () => [name.read().trim(), description.read().trim(), rules.read()],
     load(row) {
       name.input.value = row.Name;

@@ -8,7 +8,7 @@ import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
 import { toast } from "../parts/toast.js";
-import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";
+import { accessLink, asTyped, grantFields, grantTags, grantsOf, listLink } from "./grants.js";
 
 export const roleTable = {
   label: "Roles",
@@ -25,9 +25,9 @@ export const roleTable = {
 /** Show a role, or the form for a new one if there is no ID. */
 export async function editRole(page, id) {
   const name = field("name", "Name", { required: true });
-  const description = field("description", "Description", {});
+  const description = field("description", "Description", { lines: 2 });
   const grants = grantFields(page.signal);
-  const content = (row) => [row.Name, oneLine(row.Description), grantsOf(row)];
+  const content = (row) => [row.Name, asTyped(row.Description), grantsOf(row)];
   const mine = draft({
     what: "role",
     id,

@@ -12,7 +12,7 @@ import { ago } from "../parts/format.js";
 import { auditButton } from "../history/audit.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
-import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";
+import { accessLink, asTyped, grantFields, grantTags, grantsOf, listLink } from "./grants.js";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
 const HIDDEN = "<hidden>";
@@ -62,12 +62,12 @@ const handOver = (row) =>
 
 /** Show a token, or the form for a new one if there is no ID. */
 export async function editToken(page, id) {
-  const description = field("description", "Description", { hint: "Who or what uses it" });
+  const description = field("description", "Description", { lines: 2, hint: "Who or what uses it" });
   const ends = field("ends", "Expires", { options: TTLS, value: "", hint: "This cannot be changed later." });
   const grants = grantFields(page.signal, { roles: true });
   const secret = h("div", {});
   const facts = h("dl", { class: "terms" });
-  const content = (row) => [oneLine(row.Description), grantsOf(row)];
+  const content = (row) => [asTyped(row.Description), grantsOf(row)];
   const mine = draft({
     what: "token",
     id,

@@ -44,7 +44,7 @@ export function edit(given, state, live) {
     field(name, label, { value: given[name] ?? "", required: true, suggestions: [ANY, ...state.names.map(shownName)], hint: `A service's name, NAMESPACE/ACCOUNT in Kubernetes, or ${ANY} for all${name === "SourceName" ? "; peer:PEER/NAME in a peer" : ""}` });
   const sides = isNew ? [side("SourceName", "From"), side("DestinationName", "To")] : [];
   const ports = field("ports", "Ports", { value: given.Ports?.join(", ") ?? "", hint: "Only these named ports, such as http, metrics. Empty for all." });
-  const description = field("description", "Description", { value: given.Description ?? "" });
+  const description = field("description", "Description", { lines: 2, value: given.Description ?? "" });
 
   const draft = () => {
     const [source, destination] = isNew ? sides.map((one) => one.read().trim()) : [given.SourceName, given.DestinationName];
