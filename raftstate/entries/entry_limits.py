@@ -10,14 +10,14 @@ OpenSSL, once for each item of another list.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
 from raftstate.entries.kinds import KINDS
 from raftstate.model.rows.intention import Intention
-from raftstate.model.values.filter import patterns_in
+from raftstate.model.values.filter import MAX_EXPRESSION, patterns_in
 from raftstate.model.values.regex import compile_regex
 from raftstate.model.wire import to_msgpack
 
@@ -131,13 +131,23 @@ def _patterns(entry: Entry) -> Iterator[str]:
             yield from patterns_in(expression)
 
 
+def has_large_regexes(expression: str) -> bool:
+    """Whether the regular expressions of a filter exceed an entry's limit. They are compiled only up to that."""
+    patterns = patterns_in(expression) if len(expression) <= MAX_EXPRESSION else ()  # a longer one is invalid
+    return _instructions(patterns) > REGEX_INSTRUCTIONS_MAX
+
+
 def _regex_instructions(entry: Entry) -> int:
+    return _instructions(_patterns(entry))
+
+
+def _instructions(patterns: Iterable[str]) -> int:
     """Return the size of all compiled expressions.
 
     Once the total exceeds the limit, the remaining expressions are estimated by their length.
     """
     total = 0
-    for pattern in _patterns(entry):
+    for pattern in patterns:
         try:
             size = _program_size(pattern) if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
         except ValueError as error:

@@ -39,6 +39,8 @@ from raftstate.state import commands as c
 routes = Routes("batch", write=COMMAND)
 SET = "set"
 DELETE = "delete"
+CHANGES_MAX = 65536
+"""More than the valid changes that fit into a body of 1 MiB."""
 
 
 class KeyBody(Wire, frozen=True):
@@ -112,7 +114,7 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     """List a batch's dangling references and the rules in it that can never match. Nothing is written."""
     from node.api.http.writes.entry_warnings import warnings_of  # imported late: most agents never need it
 
-    body = await body_as(ctx, request, tuple[ChangeBody, ...])
+    body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
     builder = _ChangeBuilder(ctx, request)
     input_warnings: list[str] = []
     with WarningsTo(input_warnings.append):
@@ -130,11 +132,16 @@ async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
 
 
 async def _requested_batch(ctx: Context, request: web.Request) -> c.Batch:
-    body = await body_as(ctx, request, tuple[ChangeBody, ...])
+    body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
     builder = _ChangeBuilder(ctx, request)
     if any(item.role for item in body):
         builder.policies = await policy_names(ctx)
     return c.Batch(await VALIDATION.run(builder.changes, enumerate(body)))
+
+
+def _require_few(changes: int) -> None:
+    if changes > CHANGES_MAX:
+        raise HttpError(413, f"the batch has {changes:,} changes, and the maximum is {CHANGES_MAX:,}: split it")
 
 
 async def _admit(ctx: Context, request: web.Request, command: c.Batch) -> None:

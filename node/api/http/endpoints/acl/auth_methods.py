@@ -19,6 +19,8 @@ from node.api.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.backend.fairness.scheduler import pause
 from node.config.input.consul_json import Duration
 from node.security.login.binding import is_list_pattern, unknown_fields
+from node.tasks import VALIDATION
+from raftstate.entries.entry_limits import has_large_regexes
 from raftstate.model.rows.acl import TemplateVariables, Token
 from raftstate.model.rows.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.rows.cluster_keys import auth_method_secret_name
@@ -125,6 +127,11 @@ async def _rule_from_body(
     if not body.bind_type:
         raise BadRequest("Invalid Binding Rule: no BindType is set")
     if body.selector:
+        if await VALIDATION.run(has_large_regexes, body.selector):
+            raise BadRequest(
+                "Invalid Binding Rule: the Selector's regular expressions are too large: "
+                "use fewer of them, or smaller repetitions"
+            )
         await _warn_of_selector(ctx, body.selector, method)
     variables = body.bind_vars if body.bind_vars is not None and body.bind_vars.name else None
     return BindingRule(id, method, body.bind_type, body.bind_name, variables, body.selector, body.description), ""

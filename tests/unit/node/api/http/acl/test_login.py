@@ -69,6 +69,20 @@ async def test_login_exchanges_a_jwt_for_an_expiring_token_and_logout_deletes_it
         )
 
 
+async def test_the_regular_expressions_of_a_selector_are_bounded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftstate.entries.entry_limits.REGEX_INSTRUCTIONS_MAX", 5000)
+    async with guarded(tmp_path) as node:
+        await with_method(node, JWTValidationPubKeys=[Signer().pem()])
+        for count, expected in (2, 200), (10, 400):
+            selector = " or ".join(f'value.team matches "a{{1000}}{number}"' for number in range(count))
+            rule = {"AuthMethod": "ci", "BindType": "service", "BindName": "web", "Selector": selector}
+            status, text, _ = await ask(node, "PUT", "/v1/acl/binding-rule", ROOT, json=rule)
+            assert status == expected, text
+        assert "regular expressions are too large" in text
+
+
 async def test_a_login_with_no_bindings_or_an_invalid_jwt_is_rejected(tmp_path: Path) -> None:
     signer = Signer()
     async with guarded(tmp_path) as node:

@@ -81,3 +81,10 @@ async def test_a_check_finds_an_entry_in_another_case_as_the_write_does(node: No
     assert (await both(node, changes))[0] == 400
     await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"names-ignore-case": True}})
     assert (await both(node, changes))[0] == 200
+
+
+@pytest.mark.parametrize("path", ["batch", "batch/check", "batch/secrets", "batch/warnings"])
+async def test_too_many_changes_are_refused_before_they_are_read(tmp_path: Path, path: str) -> None:
+    async with serving(tmp_path) as node, node.http.put(f"{node.url}/v1/{path}", json=[{}] * 65537) as response:
+        assert response.status == 413
+        assert "65,537 changes" in await response.text()
