@@ -7,6 +7,7 @@ Every write passes through here, whichever agent or server received it; log repl
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import Any
@@ -26,13 +27,15 @@ from raftstate.entries.permissive import permissive_problem
 from raftstate.entries.plan_limits import GATEWAY_KINDS, has_many_listeners, size_problem
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.new_defaults import retired_choice_problem
-from raftstate.model.values.operations import UNDO_PREFIX
+from raftstate.model.values.operations import BOOTSTRAP_PREFIX, UNDO_PREFIX
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import config_entries, intentions, service_intentions
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.related_entries import related_entries
 from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.server")
 
 AdmissibleCommand = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
 _ENTRY_WRITES = frozenset(kind.tag() for kind in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
@@ -61,7 +64,16 @@ class Admission:
             command: AdmissibleCommand = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
-        _require_no_contradiction(self._store(), command)
+        try:
+            _require_no_contradiction(self._store(), command)
+        except Refused:
+            if not request_id.startswith(BOOTSTRAP_PREFIX):
+                raise
+            # Nobody waits for this write, so a refusal would leave the service without its denials.
+            log.warning(
+                "config_entries.bootstrap: intentions for single instances take precedence over a "
+                "service-intentions entry, and still allow calls. To see them, run: lictor intentions list"
+            )
         if not request_id.startswith(UNDO_PREFIX):  # an undo writes back what was stored
             _require_no_retired_choice(self._store(), command)
         check = _LimitCheck(self._store(), command)

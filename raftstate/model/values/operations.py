@@ -12,6 +12,8 @@ IMPORT_PREFIX = "import:"
 _UNDO_MARK = b"undo".hex()
 UNDO_PREFIX = PREFIX + _UNDO_MARK
 """Begins the request IDs of an undo, whose writes are no conflict for the undo of an earlier write."""
+BOOTSTRAP_PREFIX = "bootstrap/"
+"""Begins the request IDs of the entries in a server's configuration. No HTTP client can choose such an ID."""
 _POINT_DIGITS = 14
 _REQUEST_ID = re.compile(PREFIX + r"([0-9a-f]{32}):([0-9]{1,9})(?:#.*)?")
 

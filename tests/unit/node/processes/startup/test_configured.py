@@ -5,12 +5,15 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from node.backend.protocol.levels import level_error
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
+from node.backend.protocol.wire import encode_command
 from node.processes.startup.configured import ConfiguredAgent
+from node.server.backend.admission import Admission
 from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
 from tests.support.api.http_api import Node, serving
@@ -72,6 +75,27 @@ async def test_only_the_current_primary_writes_the_initial_entries(
         await agent.close()
 
 
+async def test_an_initial_denial_is_written_beside_an_allow_for_one_instance(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(tmp_path) as node:
+        agent, apply = await configured(node), node.backend.apply
+        admission = Admission(lambda: node.backend.machine.store, AsyncMock(admit=AsyncMock(side_effect=lambda c: c)))
+
+        async def apply_as_a_leader(command: Any, *, request_id: str | None = None) -> Any:
+            await admission.admit(encode_command(command), request_id or "")
+            return await apply(command)
+
+        allow = {"SourceName": "web", "DestinationName": "api:api-1", "Action": "allow"}
+        await node.put("/v1/batch", [{"Intention": allow}])
+        monkeypatch.setattr(node.backend, "apply", apply_as_a_leader)
+        entry = {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "*", "Action": "deny"}]}
+        await agent.initialize_cluster(agent_of({"config_entries": {"bootstrap": [entry]}}, dev=True))
+        assert {row.action for row in node.backend.machine.store.intentions.rows.values()} == {"allow", "deny"}
+        assert "still allow calls" in caplog.text
+        await agent.close()
+
+
 async def test_autopilot_settings_that_differ_from_the_stored_ones_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -95,7 +119,7 @@ async def test_the_initial_settings_wait_for_servers_that_are_still_starting(
                 raise level_error("it", {starting.pop(): None})
             return await operator(name, params)
 
-        async def apply_in_a_new_cluster(command: Any) -> Any:
+        async def apply_in_a_new_cluster(command: Any, **_: Any) -> Any:
             if starting:
                 raise level_error("it", dict.fromkeys(starting))
             return await apply(command)
