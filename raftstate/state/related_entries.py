@@ -42,7 +42,7 @@ def related_entries(
 
 
 def _affected(table: ConfigEntries, changed: Iterable[EntryKey]) -> set[str]:
-    """Return the keys of the changed names, and of all names whose entries lead to them."""
+    """Return the keys of the changed names, and of all names whose entries refer to them."""
     changed = list(changed)
     kinds = {kind for kind, _ in changed}
     if PROXY_DEFAULTS.name in kinds:

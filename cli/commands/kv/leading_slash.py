@@ -1,6 +1,6 @@
 """Which key ``/a`` means: ``a``, which ``kv put /a`` writes, or ``/a``, which the HTTP API can store.
 
-Whoever may write ``/a`` must not thereby change what others read from ``a``, so ``a`` comes first.
+A token that may write ``/a`` must not thereby change what others read from ``a``, so ``a`` comes first.
 """
 
 from __future__ import annotations

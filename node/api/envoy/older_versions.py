@@ -14,7 +14,7 @@ from node.version import unsupported_envoy
 
 
 def limit_upgrades(listeners: dict[str, EnvoyConfig], version: tuple[int, ...]) -> None:
-    """Remove the unsafe upgrades from listeners that lead to the app, in place."""
+    """Remove the unsafe upgrades from listeners that forward to the app, in place."""
     if unsupported_envoy(version):
         _keep_only_websockets(listeners)
 

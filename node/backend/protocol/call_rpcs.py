@@ -145,7 +145,7 @@ class GetCallEvidence(OperatorRpc[Any], frozen=True):
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:
-        """Paths may be sensitive. But whoever writes a service's intentions could find them by trial."""
+        """Paths may be sensitive. But a token that writes a service's intentions could find them by trial."""
         if not params.get("paths"):
             return cls.spec
         if not params.get("as_owner") or params.get("own"):

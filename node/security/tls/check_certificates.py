@@ -37,7 +37,7 @@ def read_check_cas(path: str, previous: bytes) -> bytes:
 def read_check_key_pair(cert_file: str, key_file: str, previous: KeyPair | None) -> KeyPair | None:
     """Return the client certificate. If its files are unusable, log a warning and return ``previous``.
 
-    A certificate that Lictor issued is never returned. Whoever may register a check could otherwise send requests
+    A certificate that Lictor issued is never returned. Anyone who may register a check could otherwise send requests
     with the identity of this node, or of a service.
     """
     if not cert_file:
