@@ -78,7 +78,7 @@ class Throttled(Busy):
 class OutdatedToken(NodeError):
     """The leader did nothing, because the request was authorized with another version of its token."""
 
-    code = "too-busy"  # an agent of 0.8.0 or older then retries
+    code = "too-busy"
     reason = reasons.TOKEN_OUTDATED
     http_status = 500
     text = "the ACL token changed during the request: try again"
@@ -250,8 +250,6 @@ def to_wire(error: NodeError) -> tuple[str, str, str, int]:
 
 def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
     """Rebuild an error from an RPC reply; an unknown code becomes a plain NodeError with the same message."""
-    if reason in ("", "refused"):  # from 0.4.0 or older
-        reason = reasons.reason_code(None, http_status, text)
     if code == Refused.code:
         return Refused(text, reason=reason, http_status=http_status)
     if code == NoPath.code:

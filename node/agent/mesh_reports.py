@@ -61,8 +61,8 @@ log = logging.getLogger("lictor.agent")
 LAST_REPORT_S = 0.5
 """How long a stopping agent waits for a server to take its last calls."""
 RETRY_S = 2.0
-UNSUPPORTED_RETRY_S = 60.0
-"""Delay after a server rejects a report. Servers of older releases do not accept them."""
+REJECTED_RETRY_S = 60.0
+"""Delay after a server rejects a report."""
 STARTING_S = 60.0
 """How long a new instance may take to pass its health checks before it counts as down."""
 FORWARD_INTERVAL_S = 0.1
@@ -123,7 +123,7 @@ class MeshReports:
             except (BadRequest, Refused, msgspec.ValidationError) as error:
                 self._traffic.watch(Watch(REPORT_INTERVAL_S))
                 log.debug("agent: the server does not accept traffic reports: %s", error)
-                await asyncio.sleep(UNSUPPORTED_RETRY_S)
+                await asyncio.sleep(REJECTED_RETRY_S)
             except NodeError as error:
                 self._traffic.watch(Watch(REPORT_INTERVAL_S))  # the watcher cannot receive reports now
                 log.debug("agent: cannot send the traffic report, retrying: %s", error)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from node.backend.interface import Reads
-from node.errors import Unsupported
 from raftstate.entries.affected import Entries
 from raftstate.entries.any_case import AnyCaseEntries
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NewDefault
@@ -11,10 +10,7 @@ from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NewDefault
 
 async def has_default(backend: Reads, default: NewDefault) -> bool:
     """Whether a new default is in effect."""
-    try:
-        return default.name in (await backend.query("config.new_defaults", {}, mode="stale")).raw
-    except Unsupported:  # up to 0.5.0
-        return False
+    return default.name in (await backend.query("config.new_defaults", {}, mode="stale")).raw
 
 
 async def as_looked_up(backend: Reads, entries: Entries) -> Entries:

@@ -32,7 +32,7 @@ def rehearse(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor, acl_poli
     ``acl_policy`` is Consul's default policy, or empty without ACLs.
     """
     status = lictor.status()
-    status = replace(status, acl_default_policy=acl_policy, is_delegated=status.can_delegate)
+    status = replace(status, acl_default_policy=acl_policy, is_delegated=True)
     migration = Migration(ConsulServers((consul.endpoint.url,)))
     with scratch_api(_cluster_like(lictor.api, status)) as scratch, WarningsTo(lambda _: None):
         copy = Lictor(scratch.client)
@@ -46,9 +46,7 @@ def rehearse(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor, acl_poli
 
 def _cluster_like(api: ApiClient, status: MigrationStatus) -> ScratchCluster:
     cluster = ScratchCluster(api.own_datacenter, acl_enabled=bool(status.acl_default_policy))
-    if not status.can_delegate:
-        cluster = replace(cluster, level=c.StartMigration.since_level)
-    settings = api.agent.settings().find(absent=(403, 404))  # 0.6.0 lacks it
+    settings = api.agent.settings().find(absent=(403,))
     for setting in settings or ():
         if setting["Name"] == _SIZE_LIMIT:
             cluster = replace(cluster, command_bytes_max=int(setting["Value"]))

@@ -15,7 +15,6 @@ from raftstate.entries.ext_authz import Arguments
 from raftstate.entries.schema import BadEntry, Problems, Schema
 from raftstate.entries.unsupported import is_non_default
 from raftstate.entries.untyped_fields import checked_fields
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.external_authz import ExternalAuthz
 
 FIELD = "EnvoyExtensions"
@@ -67,11 +66,6 @@ def extension_problems(extensions: Iterable[Any] | None) -> Problems:
         declared_authz("", "", {FIELD: extensions})
     except (TypeError, ValueError, msgspec.MsgspecError) as error:
         yield FIELD, f"{EXT_AUTHZ} is invalid: {error}"
-
-
-def extensions_level(extensions: Iterable[Any] | None) -> RequiredLevel:
-    """Return the feature level that extensions require. Older servers would let older proxies ignore them."""
-    return RequiredLevel(4, EXT_AUTHZ) if any(map(_is_ext_authz, extensions or ())) else NO_LEVEL
 
 
 def declared_authz(kind: str, name: str, entry: Entry | None) -> tuple[ExternalAuthz, ...]:

@@ -136,7 +136,7 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
 def _backend_prefix_rewrite(filters: Filters | None, rule: Rule) -> str:
     """Return a service's Consul-style rewrite, unless the rule's action already applies it.
 
-    If a rule has only one service, that service's rewrite is stored in the action, which release 0.3.0 also reads.
+    If a rule has only one service, that service's rewrite is stored in the action.
     The action's rewrite is discarded if the rule has its own path modifier or the service has a redirect.
     """
     path = _new_path(filters)

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.entries.schema import Problems
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.permissive import PERMISSIVE, STRICT
 
 Entry = Mapping[str, Any]
@@ -17,11 +16,6 @@ def tls_mode_problems(mode: str) -> Problems:
     """Reject an unknown mode."""
     if mode not in ("", STRICT, PERMISSIVE):
         yield "MutualTLSMode", f"{mode[:80]!r} is not one of {STRICT}, {PERMISSIVE}"
-
-
-def tls_mode_level(mode: str) -> RequiredLevel:
-    """Return the feature level that a mode requires. An older leader would not check that the mesh allows it."""
-    return RequiredLevel(2, "permissive MutualTLSMode") if mode == PERMISSIVE else NO_LEVEL
 
 
 def is_permissive(*entries: Entry | None) -> bool:

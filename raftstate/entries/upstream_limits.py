@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -42,9 +42,6 @@ class PassiveHealthCheck(Schema, frozen=True):
     consecutive_gateway_failure: int | None = None
     enforcing_consecutive_gateway_failure: int | None = None
 
-    field_levels: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("consecutive_5xx", "consecutive_gateway_failure", "enforcing_consecutive_gateway_failure"), 4
-    )
     unsupported_fields = {"ConsecutiveGatewayFailure": _ALL_5XX, "EnforcingConsecutiveGatewayFailure": _ALL_5XX}
 
     def problems(self) -> Problems:

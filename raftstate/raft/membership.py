@@ -96,7 +96,7 @@ class Recovery(msgspec.Struct, frozen=True, rename="pascal"):
     cluster_id: str
     former_cluster_id: str = ""
     kept_index: int = 0
-    """The index of the state that the server has kept; 0 from releases up to 0.12.0."""
+    """The index of the state that the server has kept."""
 
 
 def encode_members(members: Members) -> bytes:

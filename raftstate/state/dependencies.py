@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from raftstate.state.store import Store
 
 DEPENDS_ON = "depends_on"
-"""The parameter. Its value is a list of keys of `TABLES`. Servers up to release 0.9.0 reject it."""
+"""The parameter. Its value is a list of keys of `TABLES`."""
 TABLES: dict[str, tuple[WatchKey, ...]] = {
     "instances": ((INSTANCE_LIST,),),
     "nodes": (("nodes",),),

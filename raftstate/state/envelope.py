@@ -53,8 +53,6 @@ class Envelope(msgspec.Struct, Generic[C], frozen=True, array_like=True):
     """Who caused the write, for the audit log. It does not affect the state."""
 
 
-ACTOR_LEVEL = 3
-"""Servers below this feature level count the actor as a part of the command, so a retry would conflict."""
 _WITH_ACTOR = 0x94
 """The MessagePack header of an array of four elements."""
 

@@ -7,10 +7,17 @@ from typing import Any
 from raftstate.entries import KINDS, BadEntry, check_entry
 from raftstate.entries.checks import body_fields, read_entry
 from raftstate.entries.schema import type_info_of
-from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys, level_required_by_value
+from raftstate.model.levels import (
+    LEVEL,
+    NO_LEVEL,
+    OLDEST_LEVEL,
+    RequiredLevel,
+    level_required_by_keys,
+    level_required_by_value,
+)
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.kv import INTERNAL_PREFIX
-from raftstate.state.commands import Batch, SetConfigEntry, Txn
+from raftstate.state.commands import Batch, SetConfigEntry
 from raftstate.state.store import Store
 
 KEY = INTERNAL_PREFIX + "level"
@@ -19,7 +26,7 @@ HOLD_KEY = f"{INTERNAL_PREFIX}level-hold/{LEVEL}"
 TXN_OPERATIONS_MAX_AT_LEVEL_0 = 64
 """The maximum number of operations in a transaction at level 0."""
 AS_CONSUL_LEVEL = 8
-"""Below this level, some catalog writes, transactions and splitters have the outcomes of 0.9.0, not Consul's."""
+"""Below this level, some catalog writes, transactions and splitters have other outcomes than in Consul."""
 KEEPS_REVOCATIONS_LEVEL = 10
 """Below this level, a restore replaces the revocations with those of the backup."""
 
@@ -51,17 +58,13 @@ def keep_level(restored: Store, replaced: Store) -> None:
 
 
 def required_level(command: Any) -> RequiredLevel:
-    """Return the level that a command needs; `NO_LEVEL` if every server can apply it."""
-    if not isinstance(command, (Batch, SetConfigEntry, Txn)):
-        return level_required_by_value(command)
-    requirements = [level_required_by_value(command)]
+    """Return the level that a command needs; `NO_LEVEL` if every supported server can apply it."""
+    needed = level_required_by_value(command)
     changes = [change.command for change in command.changes] if isinstance(command, Batch) else [command]
-    requirements += [_entry_level(item) for item in changes if isinstance(item, SetConfigEntry)]
-    if isinstance(command, Txn) and len(command.ops) > TXN_OPERATIONS_MAX_AT_LEVEL_0:
-        requirements.append(
-            RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_MAX_AT_LEVEL_0} operations")
-        )
-    return max(requirements)
+    for change in changes:
+        if isinstance(change, SetConfigEntry):
+            needed = max(needed, _entry_level(change))
+    return needed if needed.level > OLDEST_LEVEL else NO_LEVEL
 
 
 def _entry_level(command: SetConfigEntry) -> RequiredLevel:

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
-DIGEST_LEVEL = 2
-"""The feature level from which IDs may have a digest. An older server would treat it as part of the ID."""
 SEPARATOR = "#"
 HASH_BYTES = 8
 GENERATED = "~"

@@ -323,7 +323,7 @@ class TlsPeerTransport:
                     if self._peer_name(link.tls) != peer or link.tls.selected_alpn_protocol() != ALPN_NOTICES:
                         with suppress(OSError):
                             await asyncio.wait_for(link.shut_down(), CONNECT_TIMEOUT_S)
-                        return  # an upgrade from 0.7.0 restarts it, which ends the Raft link too
+                        return
                     await self._use_notice_link(peer, link)
             except OSError as error:
                 log.debug("raft: no link for stall notices to server %s: %r", peer, error)

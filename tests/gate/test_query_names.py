@@ -42,7 +42,7 @@ def test_no_query_or_parameter_is_misspelled() -> None:
 DEFINITIONS = """
 def query(name: str, params=None): ...
 def read(ctx, request, name: str, params=None): ...
-def newer_rows(backend, query: str, kind, **params): ...
+def stale_rows(backend, query: str, kind, **params): ...
 """
 NO_QUERY = "there is no query"
 NO_PARAMETER = "has no parameter"
@@ -57,7 +57,7 @@ MISTAKES = [
     ('is_node = name == "catalgo.node"', NO_QUERY),
     ('backend.query("kv.get")', "needs the parameter 'key'"),
     ('read(ctx, request, "catalog.nodes", params={"nod": node})', NO_PARAMETER),
-    ('newer_rows(backend, "kv.list", Entry, prefx=prefix)', NO_PARAMETER),
+    ('stale_rows(backend, "kv.list", Entry, prefx=prefix)', NO_PARAMETER),
     ('PROBE = ("kv.list", {"prefx": prefix})', NO_PARAMETER),
     ('def f():\n params = {"key": key}\n params["kye"] = key\n backend.query("kv.get", params)', NO_PARAMETER),
     ('def of(key): return {"kye": key}\nbackend.query("kv.get", {**of(key)})', NO_PARAMETER),

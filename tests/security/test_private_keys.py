@@ -42,7 +42,7 @@ def all_bytes(directory: Path) -> bytes:
     return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
 
 
-async def test_a_key_forwarded_by_an_older_agent_never_reaches_the_disk(tmp_path: Path) -> None:
+async def test_a_key_that_an_agent_has_not_sealed_never_reaches_the_disk(tmp_path: Path) -> None:
     pair = Pair()
     in_meta = c.SetConfigEntry("service-defaults", "web", {"meta": {"note": pair.key}})
     async with cluster(tmp_path, servers=1, clients=1) as running:

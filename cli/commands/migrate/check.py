@@ -24,7 +24,7 @@ from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.importer import Importer
 from node.migration.importing.lost_permissions import lost_permissions
 from node.migration.importing.read import read_acls, read_settings, read_unsupported
-from node.migration.importing.rows import KINDS_WITH_IDS, RowKey, node_row
+from node.migration.importing.rows import RowKey, node_row
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.trust import read_roots
@@ -89,7 +89,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     findings.blockers += rehearse(consul, catalog, lictor, acl_policy(config))
     _check_catalog(findings, catalog)
     findings.differences += _external_checks(catalog)
-    _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
+    _check_settings(findings, consul, lictor.api)
     findings.differences += _envoy_losses(consul, catalog)
     for program in programs_on_servers(consul, catalog, lictor):
         findings.differences.append(f"{program}: finish waits until it has ended, or uses a Lictor agent")
@@ -189,7 +189,7 @@ def _service_problem(service: Any, *, has_agent: bool) -> str:
     return ""
 
 
-def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *, keeps_ids: bool) -> None:
+def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient) -> None:
     report = Importer(consul, lictor, prune=True, dry_run=True, read=read_settings).run()
     skipped = [*report.skipped, *read_unsupported(consul)]
     findings.blockers += [str(item) for item in skipped if item.kind not in _MIGRATED_KINDS]
@@ -202,10 +202,6 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
     for row in report.source.rows:
         if row.fields.get("Mode") == "transparent":
             findings.blockers.append(f"{row.kind} {row.name}: it enables transparent proxies: {_AT_ONCE}")
-        if row.kind in KINDS_WITH_IDS and not keeps_ids:
-            findings.differences.append(
-                f"{row.kind} {row.name}: its ID may change, unless Lictor's upgrade is finalized"
-            )
     warn_of_routing_differences(report.source.rows)
     findings.differences += changed_meanings(report.source.rows, default_allow=may_allow_by_default(consul))
     datacenters = (lictor.own_datacenter, lictor.own_datacenter)

@@ -260,7 +260,7 @@ def retire_root(args: Args) -> None:
     api = Api.of(args)
     api.require_own_datacenter()
     lictor = Lictor(api)
-    if lictor.status().can_delegate and lictor.write(RetireConsulRoot()):
+    if lictor.write(RetireConsulRoot()):
         echo("Consul's root is retired. Agents and gateways drop the link when they next renew their certificates.")
     else:
         echo("No certificate is linked to Consul's root.")

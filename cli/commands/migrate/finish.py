@@ -31,8 +31,8 @@ ROOT_NOTICE = "Clients that trust only Consul's root keep working until you run:
 _COPYING = "Copying keys from snapshots of Consul, which are kept in memory only. Requests then pause"
 _NOT_DELEGATED = (
     "Warning: the leader does not run this migration, so requests stay paused if this command is killed, and "
-    "certificates lose their link to Consul's root. To avoid that, press Ctrl-C, run `lictor upgrade -finalize`, and "
-    "repeat `lictor migrate run`"
+    "certificates lose their link to Consul's root. To avoid that, press Ctrl-C, and repeat "
+    "`lictor migrate run`"
 )
 _CANCELLED = "The handover is cancelled, and Consul is still the owner. Start any of its servers that has stopped."
 
@@ -195,7 +195,7 @@ class _Progress:
 
 
 def _finish_here(servers: Consul, lictor: Lictor, stop_consul: Stop) -> None:
-    """Like `_finish_on_leader`, doing the leader's part too, as in a cluster with servers of 0.6.0."""
+    """Like `_finish_on_leader`, doing the leader's part too, because the migration was never delegated to it."""
     attempt = handover.resume(lictor)
     note(_COPYING)
     with _cancelled_on_failure(lictor), handover.loaded(servers, lictor, attempt) as late_writes:

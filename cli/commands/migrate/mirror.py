@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import uuid
 
 import msgspec
 
@@ -12,7 +11,7 @@ from cli.terminal.output import note, one_line
 from node.backend.protocol.migration_rpcs import MigrationAccess, MigrationStatus, Part
 from node.errors import PkiError
 from node.migration.clusters import Consul, Lictor
-from node.migration.mirror.rounds import PAUSE_S, describe, run_mirror
+from node.migration.mirror.rounds import PAUSE_S, describe
 from node.security.tls.pem_files import KeyPair, read_key_pair
 from raftstate.state.commands import DelegateMigration
 
@@ -25,12 +24,6 @@ _NEXT_STEP = "Next step: lictor migrate host, on each host"
 
 def mirror_until_end(consul: Consul, lictor: Lictor) -> None:
     """Start the mirror, and print its state until the migration has ended. Raises UserFacingError."""
-    status = lictor.status()
-    if not status.can_delegate:
-        note("Keep this command running: the leader runs the mirror only after `lictor upgrade -finalize`.")
-        note(_NEXT_STEP)
-        run_mirror(consul, lictor, uuid.uuid4().hex, lambda report: _print(describe(report)))
-        return
     delegate(consul, lictor)
     note(f"Lictor's leader runs the mirror, so you can stop this command with Ctrl-C. {_NEXT_STEP}")
     _follow(lictor)

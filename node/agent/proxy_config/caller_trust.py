@@ -30,11 +30,11 @@ class CallerTrustFeed:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether a server has responded, even if only to report that it does not support the query."""
+        """Whether a server has responded."""
         return self._view.is_loaded
 
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
-        """Return the trusted callers; None until a server of release 0.4.0 or later has sent them.
+        """Return the trusted callers; None until a server has sent them.
 
         ``external``: the services of a terminating gateway.
         """

@@ -159,7 +159,7 @@ class GatewayChallenges:
 
     def pending(self) -> tuple[AcmeChallenge, ...]:
         """Return the pending challenges."""
-        if self._pending is None:  # acquired on first use, because older servers do not support the query
+        if self._pending is None:  # acquired on first use
             self._pending = self._views.acquire("public_certificates.challenges")
         return self._pending.typed(AcmeChallenge)
 

@@ -15,11 +15,10 @@ from node.backend.protocol.declarations import encode_rpc
 from node.backend.protocol.host_rpcs import AwaitHeartbeat
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, decode, encode
 from node.backend.rpc.client import ClientConnection
-from node.errors import ClonedHost, Refused, Unsupported
+from node.errors import ClonedHost
 from node.host.addresses import has_address
 from node.host.files import Unwritable, write_private
 from node.host.stored_files import read_stored_text
-from raftstate.model.reason_codes import PERMISSION_DENIED, UNSUPPORTED
 
 log = logging.getLogger("lictor.client")
 
@@ -29,8 +28,6 @@ COPY_FILE = "agent/copy-of"
 """Names the original. It outlasts a restart, or the copy would take over when the original reboots."""
 HEARD_TTLS = 1.5
 """How long heartbeats must keep arriving. The first few may be this agent's own, from its old address."""
-_FROM_OLDER_SERVERS = (UNSUPPORTED, PERMISSION_DENIED)
-"""Servers up to 0.5.0 do not know the RPC, and with ACLs treat it as an operator's."""
 
 
 def reject_known_copy(data_dir: Path) -> None:
@@ -88,12 +85,7 @@ class CloneGuard:
         certain_at = loop.time() + HEARD_TTLS * self._node_ttl_s
         while True:
             is_certain = loop.time() >= certain_at
-            try:
-                original = decode(await connection.call(OPERATOR, body, spec.timeout_s), str)
-            except (Unsupported, Refused) as error:
-                if error.reason not in _FROM_OLDER_SERVERS:
-                    raise
-                return ""
+            original = decode(await connection.call(OPERATOR, body, spec.timeout_s), str)
             if is_certain or not original:
                 return original
 

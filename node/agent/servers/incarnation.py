@@ -1,7 +1,7 @@
 """Finds out when the indexes that a client agent has seen have lost their meaning.
 
 That is so if the cluster has another ID or another incarnation (`node.server.backend.incarnation`), or if its leader
-is behind this agent. The last test covers servers up to 0.9.0, and VMs that were reverted with their memory.
+is behind this agent. The last test covers VMs that were reverted with their memory.
 
 Nothing is reset without a consistent read, whose index all later results must reflect. So a follower that lags, or a
 leader that was replaced, cannot take the agent back in time.

@@ -20,8 +20,8 @@ Shares = dict[str, tuple[LimitShare, ...]]
 log = logging.getLogger("lictor.agent")
 
 REPORT_INTERVAL_S = 0.5
-UNSUPPORTED_RETRY_S = 60.0
-"""Delay after a server rejects a report. Servers of older releases do not support shared limits."""
+REJECTED_RETRY_S = 60.0
+"""Delay after a server rejects a report."""
 
 
 class LimitShares:
@@ -47,8 +47,8 @@ class LimitShares:
                 try:
                     response = await call_operator(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
-                    log.debug("agent: the servers do not support shared rate limits: %s", error)
-                    delay_s = UNSUPPORTED_RETRY_S
+                    log.debug("agent: the servers reject the report on shared rate limits: %s", error)
+                    delay_s = REJECTED_RETRY_S
                 except NodeError as error:
                     log.debug("agent: cannot update shared rate limits, keeping the last shares: %s", error)
                 else:

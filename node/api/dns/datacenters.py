@@ -238,10 +238,7 @@ class _PeerDirectory(_FederatedDirectory):
     """See `Directory`. A peer exports neither its ingress gateways nor its prepared queries."""
 
     async def mesh_name(self, service: str) -> str:
-        # Older peers do not tag the instances themselves.
-        return await self._mesh_name_in("health.service", service) or await self._mesh_name_in(
-            "health.connect", service
-        )
+        return await self._mesh_name_in("health.service", service)
 
     async def gateways(self, service: str, kinds: tuple[str, ...]) -> Instances:
         return Instances(())

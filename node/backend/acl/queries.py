@@ -69,10 +69,6 @@ class QuerySpec(msgspec.Struct, frozen=True):
     """Its view may lag by 1 s. Only anti-entropy reads it, and each of a node's registrations refreshes all rows."""
     follows_link: bool = False
     """A subscription in another cluster also gets an event when the link or that cluster's leader goes or returns."""
-    optional: bool = False
-    """Servers of an older release lack it. Its view then keeps its rows, or stays empty."""
-    fallback: str = ""
-    """Servers of an older release lack it, and have this query with the same parameters and equivalent rows."""
 
 
 def _keyed_by(*attributes: str) -> Callable[[Any], str]:
@@ -103,7 +99,7 @@ QUERIES: dict[str, QuerySpec] = {
         by_field("node", "node"), list[Node], _keyed_by("node"), after_filtering=("node_meta",)
     ),
     "catalog.services": QuerySpec(rules.SERVICE_NAMES, after_filtering=("node_meta",)),
-    "catalog.service_names": QuerySpec(rules.SERVICE_NAMES, fallback="catalog.services"),
+    "catalog.service_names": QuerySpec(rules.SERVICE_NAMES),
     "catalog.spellings": QuerySpec(rules.SERVICE_NAMES),
     "catalog.service": QuerySpec(rules.INSTANCES, row_key=_SERVICE, per_upstream=True),
     "catalog.connect": QuerySpec(rules.PROXY_INSTANCES, row_key=_SERVICE),
@@ -113,18 +109,16 @@ QUERIES: dict[str, QuerySpec] = {
     "catalog.services_by_port": QuerySpec(_CATALOG, row_key=_keyed_by("node", "id"), per_upstream=True),
     "catalog.services_by_id": QuerySpec(rules.INSTANCES),
     "catalog.services_by_address": QuerySpec(_CATALOG),
-    "catalog.virtual_addresses": QuerySpec(
-        by_field("service", "name"), list[MeshService], _keyed_by("key"), optional=True
-    ),
-    "catalog.ports": QuerySpec(Unfiltered.NO_TOKEN, PortTable, per_upstream=True, optional=True),
-    "kubernetes.clusters": QuerySpec(rules.PUBLIC, list[KubernetesCluster], _keyed_by("name"), optional=True),
-    "kubernetes.services": QuerySpec(by_field("service", "name"), list[ServiceSummary], optional=True),
+    "catalog.virtual_addresses": QuerySpec(by_field("service", "name"), list[MeshService], _keyed_by("key")),
+    "catalog.ports": QuerySpec(Unfiltered.NO_TOKEN, PortTable, per_upstream=True),
+    "kubernetes.clusters": QuerySpec(rules.PUBLIC, list[KubernetesCluster], _keyed_by("name")),
+    "kubernetes.services": QuerySpec(by_field("service", "name"), list[ServiceSummary]),
     "kubernetes.pods": QuerySpec(by_field("service", "service"), list[PodSummary]),
-    "kubernetes.node_pods": QuerySpec(_CATALOG, list[KubernetesPod], _keyed_by("id"), optional=True),
+    "kubernetes.node_pods": QuerySpec(_CATALOG, list[KubernetesPod], _keyed_by("id")),
     "kubernetes.endpoints": QuerySpec(
         _CATALOG, list[RoutedPod], _keyed_by("sidecar.service.node", "sidecar.service.id"), per_upstream=True
     ),
-    "kubernetes.ports": QuerySpec(_CATALOG, list[ServicePort], _keyed_by("name"), optional=True),
+    "kubernetes.ports": QuerySpec(_CATALOG, list[ServicePort], _keyed_by("name")),
     "health.service": QuerySpec(rules.HEALTH, list[InstanceHealth], _INSTANCE),
     "health.services": QuerySpec(rules.HEALTH, list[InstanceHealth]),
     "health.connect": QuerySpec(
@@ -146,9 +140,7 @@ QUERIES: dict[str, QuerySpec] = {
     "connect.revocations": QuerySpec(
         rules.REVOCATIONS, list[Revocation], _keyed_by("kind", "service", "value"), revokes_access=True
     ),
-    "connect.linked_trust": QuerySpec(
-        _CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True, optional=True
-    ),
+    "connect.linked_trust": QuerySpec(_CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True),
     "kv.get": QuerySpec(rules.KEY, KVEntry | None, per_token=True),
     "kv.list": QuerySpec(rules.KEYS, list[KVEntry], _keyed_by("key"), per_token=True),
     "kv.several": QuerySpec(rules.KEYS, list[KVEntry], per_token=True),
@@ -163,13 +155,13 @@ QUERIES: dict[str, QuerySpec] = {
     "canary.get": QuerySpec(by_field("service", "service")),
     "canary.list": QuerySpec(by_field("service", "service"), row_key=_keyed_by("service")),
     "settings.get": QuerySpec(rules.PUBLIC),
-    "config.new_defaults": QuerySpec(rules.PUBLIC, optional=True),
+    "config.new_defaults": QuerySpec(rules.PUBLIC),
     "config.exposed_keys": QuerySpec(_MESH),
     "discovery.chain": QuerySpec(rules.PLAN, Plan, per_upstream=True),
     "gateway.services": QuerySpec(by_field("service", "service"), list[GatewayLink], _keyed_by("service")),
     "gateway.backends": QuerySpec(rules.GATEWAY_BACKENDS),
-    "gateway.plan": QuerySpec(_CATALOG, Plan, fallback="discovery.chain"),
-    "gateway.trust": QuerySpec(_CATALOG, list[TrustRow], _keyed_by("service"), optional=True),
+    "gateway.plan": QuerySpec(_CATALOG, Plan),
+    "gateway.trust": QuerySpec(_CATALOG, list[TrustRow], _keyed_by("service")),
     "operator.autopilot": QuerySpec(_OPERATOR),
     "acl.token": QuerySpec(_ACL, per_token=True),
     "acl.tokens": QuerySpec(_ACL, callers=Callers.SERVERS, per_token=True),
@@ -201,9 +193,9 @@ QUERIES: dict[str, QuerySpec] = {
     "mesh_gateway.list": QuerySpec(
         Unfiltered.NO_TOKEN, list[MeshGateway], _keyed_by("node", "id"), follows_link=True
     ),
-    "mesh_gateway.clusters": QuerySpec(Unfiltered.ACL, list[GatewayCluster], _keyed_by("cluster"), optional=True),
-    "mesh_gateway.services": QuerySpec(Unfiltered.ACL, optional=True),
-    "mesh_gateway.server_routes": QuerySpec(Unfiltered.ACL, optional=True),
+    "mesh_gateway.clusters": QuerySpec(Unfiltered.ACL, list[GatewayCluster], _keyed_by("cluster")),
+    "mesh_gateway.services": QuerySpec(Unfiltered.ACL),
+    "mesh_gateway.server_routes": QuerySpec(Unfiltered.ACL),
     "replication.state": QuerySpec(_ACL),
     "replication.discarded": QuerySpec(_ACL),
     "migration.get": QuerySpec(_OPERATOR, callers=Callers.AGENTS),

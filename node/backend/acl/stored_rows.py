@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from node.errors import Unsupported
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.model.values.name_case import name_key
@@ -65,10 +64,7 @@ class StoredRows:
 
     async def ignores_case(self) -> bool:
         """Whether a write may change what is stored under another spelling."""
-        try:
-            return NAMES_IGNORE_CASE.name in await self.query("config.new_defaults", {})
-        except Unsupported:  # up to 0.5.0
-            return False
+        return NAMES_IGNORE_CASE.name in await self.query("config.new_defaults", {})
 
     async def _with_instances(self, node: str) -> Any:
         found = await self.query("catalog.node", {"node": node})

@@ -31,11 +31,6 @@ class NewCanary(Wire, frozen=True):
     p50_margin: str = ""
     p95_margin: str = ""
 
-    @property
-    def has_thresholds(self) -> bool:
-        """Whether it sets the warm-up or a margin."""
-        return any((self.warm_up, self.error_margin, self.client_error_margin, self.p50_margin, self.p95_margin))
-
 
 class VersionFigures(Wire, frozen=True):
     """One version in the current or last step. Each attempt counts as a call."""
@@ -67,7 +62,7 @@ class CanaryStatus(Wire, frozen=True):
     stable: VersionFigures
     canary: VersionFigures
     warm_up: str = ""
-    """Like the margins, in the form of `NewCanary`. Release 0.7.0 omits them."""
+    """Like the margins, in the form of `NewCanary`."""
     error_margin: str = ""
     client_error_margin: str = ""
     p50_margin: str = ""

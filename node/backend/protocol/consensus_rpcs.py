@@ -170,7 +170,7 @@ class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):
 
 
 class ProbeMember(OperatorRpc[bool], frozen=True):
-    """Return whether one server can reach a member now. Servers up to 0.8.0 lack it."""
+    """Return whether one server can reach a member now."""
 
     spec = Spec("raft.probe_member", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
     id: str

@@ -36,7 +36,7 @@ class GetDownReports(OperatorRpc[list[DownReport]], frozen=True):
 
 
 class ReportCleanStop(OperatorRpc[None], frozen=True):
-    """Tell the leader that a signal is stopping this node. Servers up to 0.9.0 lack it."""
+    """Tell the leader that a signal is stopping this node."""
 
     spec = Spec(
         "node.clean_stop",

@@ -20,7 +20,7 @@ from node.backend.protocol.declarations import (
 )
 from raftstate.model.rows.catalog import Check
 
-NO_AGENT = "all agents have external_checks off or run an older release"
+NO_AGENT = "all agents have external_checks off"
 """Why a runnable check is not assigned to any agent."""
 
 

@@ -53,7 +53,7 @@ UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING,
 """These changes have no values, and a plan reports that it cannot revert them."""
 
 VERSION = 1
-"""Of the listings and plans in this release. Those of 0.8.0 have none: see `node.observability.history.older`."""
+"""Of listings and plans. Without it, nodes of 0.13.0 leave out the newer kinds of change."""
 
 # Actions. That of a check is usually its new status, and that of a canary its new state.
 CREATED = "created"
@@ -297,7 +297,7 @@ class Reversal(msgspec.Struct, array_like=True, gc=False):
 
 
 class UndoCursor(msgspec.Struct, frozen=True):
-    """Where the next page of a plan begins. Agents of 0.8.0 return only these fields, so they keep their names."""
+    """Where the next page of a plan begins."""
 
     position: Position
     """How many objects the earlier pages have covered, and how many there are."""
@@ -315,7 +315,7 @@ class UndoPage(msgspec.Struct):
     """The top-level JWT that each affected ``service-intentions`` entry must have afterwards."""
     next: UndoCursor | None = None
     index: int = 0
-    """The index at which the plan was made. A leader of 0.8.0 sends none."""
+    """The index at which the plan was made."""
     point: int = 0
     """The index after which the reverted writes were made."""
     skipped: list[Obstacle] = []

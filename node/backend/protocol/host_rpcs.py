@@ -35,7 +35,6 @@ class JoinTokenInfo(TypedDict):
     MaxUses: int
     Status: str
     Ephemeral: NotRequired[bool]
-    """Releases up to 0.7.0 omit it."""
 
 
 class NewJoinToken(JoinTokenInfo):

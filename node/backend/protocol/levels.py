@@ -12,13 +12,13 @@ import msgspec
 from node.backend.interface import Reads
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
-from node.errors import BadRequest, NodeError, Refused
+from node.errors import NodeError, Refused
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level
 
 LEVEL_UNSUPPORTED = "level"
-"""The reason code if a server runs an older release. A 0.3.0 leader also sends it for servers that do not respond."""
+"""The reason code if a server runs an older release."""
 LEVEL_UNKNOWN = "level-unknown"
 """The reason code if only servers that do not respond keep the cluster at its level."""
 LEVEL_HELD = "level-held"
@@ -45,14 +45,13 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
         return NO_LEVEL  # the state machine reports the error
 
 
-def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
+def check_leader(needed: RequiredLevel, leader_level: int) -> None:
     """Raise Refused if the leader is too old. ``leader_level`` is its response to `RaiseFeatureLevel`.
 
-    The leader checks the levels of the other servers but not its own, so that is done here. A 0.3.0 leader responds
-    with None, and supports level 1.
+    The leader checks the levels of the other servers but not its own, so that is done here.
     """
-    if needed.level > (leader_level or 1):
-        raise level_error(needed.feature, {"the leader": leader_level or 1})
+    if needed.level > leader_level:
+        raise level_error(needed.feature, {"the leader": leader_level})
 
 
 def level_error(what: str, blocking: ServerLevels) -> Refused:
@@ -101,6 +100,6 @@ async def _is_decided(backend: Reads, needed: RequiredLevel) -> bool:
         await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature))
     except Refused as error:
         return error.reason != LEVEL_UNKNOWN
-    except NodeError as error:
-        return isinstance(error, BadRequest)  # an older leader does not know the RPC
+    except NodeError:
+        return False
     return True

@@ -69,7 +69,7 @@ class MigrationStatus(Wire, frozen=True):
     """Empty if ACLs are disabled."""
     default_intention_policy: str
     can_delegate: bool = False
-    """Whether the leader can run the migration. With servers of 0.6.0, the commands do."""
+    """Always true. The commands of 0.13.0 read it."""
     is_delegated: bool = False
     handover: Handover | None = None
     """The latest one that was requested from the leader."""

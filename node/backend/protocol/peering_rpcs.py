@@ -14,7 +14,6 @@ from node.backend.protocol.declarations import (
     Spec,
     call_operator,
 )
-from node.errors import Unsupported
 from raftstate.acl import WRITE
 from raftstate.model.rows.peering import FAILING, Peering
 
@@ -89,10 +88,7 @@ class GetPeerLinks(OperatorRpc[dict[str, PeerLinkStatus]], frozen=True):
 
 async def peer_links(backend: Reads) -> dict[str, PeerLinkStatus]:
     """Return the links as this node's server sees them, by the ID of their peering."""
-    try:
-        return await call_operator(backend, GetPeerLinks())
-    except Unsupported:
-        return {}  # a server of an older release has no peerings
+    return await call_operator(backend, GetPeerLinks())
 
 
 def state_of(row: Peering, link: PeerLinkStatus | None) -> str:

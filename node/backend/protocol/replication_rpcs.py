@@ -15,7 +15,6 @@ from node.backend.protocol.declarations import (
     Spec,
     call_operator,
 )
-from node.errors import Unsupported
 
 PRIMARY: Final = "primary"
 SYNCING: Final = "syncing"
@@ -95,9 +94,6 @@ class Promote(OperatorRpc[Promotion], frozen=True):
     """Whether to do so even if the current primary cannot hand over its last changes."""
 
 
-async def replication_status(backend: Reads) -> ReplicationStatus | None:
-    """Return the status of replication; None from a server of an older release, which does not replicate."""
-    try:
-        return await call_operator(backend, GetReplicationStatus())
-    except Unsupported:
-        return None
+async def replication_status(backend: Reads) -> ReplicationStatus:
+    """Return the status of replication."""
+    return await call_operator(backend, GetReplicationStatus())

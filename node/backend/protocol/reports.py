@@ -91,13 +91,13 @@ class PairTraffic(_Row, frozen=True):
     failed_by: str = ""
     """A description of the most recent failure."""
     failure_reason: str = ""
-    """Its reason code; empty if the proxy runs a release before 0.4.0."""
+    """Its reason code."""
     refusal_cause: RefusalCause = NO_CAUSE
     backlog: tuple[int, int, int] | None = None
     """The calls, errors and refusals in the totals that were reported too late to tell when they happened, such as
-    those from before the agent's start. None from agents of releases up to 0.4.0."""
+    those from before the agent's start."""
     fine_latency: Histogram = NO_LATENCY
-    """The requests of ``latency`` in fine buckets, except those that releases up to 0.6.0 have counted."""
+    """The requests of ``latency`` in fine buckets."""
     tcp_bytes_per_s: int = 0
     in_flight: tuple[ObservedRequest, ...] | None = None
     """The requests that have not ended. None without open connections, or if an agent or sidecar runs 0.13.0."""
@@ -153,9 +153,9 @@ class SidecarState(_Row, frozen=True):
     tests_entry: str = msgspec.field(default="", name="tested_by")
     """The name of the last ``request-tests`` entry described in ``active_tests``."""
     observations: ProxyObservations | None = None
-    """None unless it is a connected Lictor proxy of release 0.4.0 or later."""
+    """None unless it is a connected Lictor proxy."""
     dependencies: Dependencies | None = None
-    """None unless it is connected to an agent of release 0.4.0 or later."""
+    """None unless it is connected to an agent."""
     kind: str = ""
     """The kind of gateway; empty for a sidecar."""
     routes: tuple[RouteTraffic, ...] = ()
@@ -220,11 +220,9 @@ class AgentTraffic(_Row, frozen=True):
     """When the agent started recording, as Unix time."""
     egress: tuple[EgressTraffic, ...] = ()
     access_defaults: AccessDefaults | None = None
-    """None from agents of older releases."""
     token_users: tuple[TokenUser, ...] | None = None
-    """None from agents of older releases."""
     sequence: int = 0
-    """Numbers the agent's reports from 1, whichever server gets them; 0 from agents of older releases."""
+    """Numbers the agent's reports from 1, whichever server gets them."""
     denied_lookups: tuple[FailureStreak, ...] = ()
     """The services and nodes that ACLs hide from its DNS server. ``sample`` is the rule that is missing."""
     trusts_network: bool = False
@@ -316,7 +314,7 @@ class GetTraffic(OperatorRpc[Any], frozen=True):
     spec = Spec("mesh.traffic", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
     own: bool = False
     by_service: bool = False
-    """Include the figures of whole services. Agents up to 0.6.0 would pass them on without applying ACLs."""
+    """Include the figures of whole services."""
     breakdowns: tuple[str, ...] = ()
     """With ``own``: the services whose breakdown is watched at the calling server."""
 

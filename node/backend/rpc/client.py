@@ -177,8 +177,7 @@ class ClientConnection(FrameConnection):
 
         ``resumable``: the reader resumes it on another connection if this one ends.
         ``timeout_s``: if set, the timeout for the first item, as in `call`.
-        ``windowed``: a slow reader slows the server instead of losing the stream. An older server is not slowed, so
-        all of its items may be buffered.
+        ``windowed``: a slow reader slows the server instead of losing the stream.
         """
         call_id = self._open(method, body)
         stream = _Stream(resumable=resumable, windowed=windowed)

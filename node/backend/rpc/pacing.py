@@ -168,7 +168,7 @@ class CallWindow:
     """The unconsumed bytes of one stream or upload, so that a slow reader slows only its own sender.
 
     The caller sets `Request.windowed`, and the server confirms with an empty `Credit`. The reader then acknowledges
-    each item that it consumes. Nodes before 0.4.0 ignore the flag, and must not be sent a `Credit`.
+    each item that it consumes. It sends no `Credit` without that confirmation.
     """
 
     def __init__(self, *, is_enforced: bool) -> None:

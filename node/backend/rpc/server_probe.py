@@ -55,7 +55,7 @@ async def probe_server(
     tls.early.hand_over(tls.transport, reply)
     try:
         return ProbedServer(name, address, await asyncio.wait_for(reply.state, timeout_s))
-    except TimeoutError:  # releases up to 0.7.0 wait for a request
+    except TimeoutError:  # it has completed the handshake
         return ProbedServer(name, address, ServerState.UP)
     finally:
         tls.transport.abort()

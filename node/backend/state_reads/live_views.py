@@ -9,20 +9,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from node.backend.acl.queries import query_spec
 from node.backend.acl.tokens import using_token
 from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, ViewEvent, backend_of
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.state_reads.observable import Observable
 from node.backend.state_reads.views import Rows, canonical, merge
-from node.errors import NodeError, NoPath, Unsupported
+from node.errors import NodeError, NoPath
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import record_success
@@ -33,8 +32,6 @@ log = logging.getLogger("lictor.agent.views")
 IDLE_TIMEOUT_S = 60.0
 """How long an unused view is kept for the next reader."""
 RETRY_DELAY_S = 0.5
-UNSUPPORTED_RETRY_S = 60.0
-"""Delay before retrying a query that a server did not support."""
 CLUSTER = "@cluster"
 """The parameter that selects a linked cluster. It is not passed to the query."""
 REMOTE_WAIT_S = 1.0
@@ -210,13 +207,6 @@ def _typed(row: Any, kind: type[T]) -> T:
     return row if type(row) is kind else msgspec.convert(row, kind, from_attributes=False)
 
 
-async def _wait_for_upgrade(view: View) -> None:
-    """Let the readers of a query that the servers lack continue, and wait before the next attempt."""
-    if not view.is_loaded:
-        view.apply(ViewEvent(0, True, {}))
-    await asyncio.sleep(UNSUPPORTED_RETRY_S)
-
-
 class Views:
     """All views of this node."""
 
@@ -302,7 +292,7 @@ class Views:
     async def _watch(self, view: View) -> None:
         while True:
             try:
-                await self._subscribe_with_fallback(view)
+                await self._subscribe(view)
             except NodeError as error:
                 log.warning("view %s %s: %s; keeping the last known data and retrying", view.name, view.params, error)
             finally:
@@ -331,9 +321,6 @@ class Views:
                                     view.notify()
                 except NodeError as error:
                     timer.cancel()
-                    if isinstance(error, Unsupported) and query_spec(view.name).optional:
-                        await _wait_for_upgrade(view)
-                        continue
                     if str(error) != view.error:
                         log.warning("view %s %s: %s; retrying", view.name, params, error)
                     is_unlinked = isinstance(error, NoPath) and error.reason == NoPath.UNKNOWN
@@ -345,23 +332,9 @@ class Views:
         finally:
             timer.cancel()
 
-    async def _subscribe_with_fallback(self, view: View) -> None:
-        try:
-            await self._subscribe(view, view.name)
-        except Unsupported:
-            spec = query_spec(view.name)
-            if spec.optional:
-                await _wait_for_upgrade(view)
-                return
-            if not spec.fallback:
-                raise
-            with suppress(TimeoutError):
-                async with asyncio.timeout(UNSUPPORTED_RETRY_S):
-                    await self._subscribe(view, spec.fallback)
-
-    async def _subscribe(self, view: View, query: str) -> None:
+    async def _subscribe(self, view: View) -> None:
         # Closing the generator at once ends the stream on the server.
-        async with aclosing(cast("Any", self._backend.subscribe(query, view.params))) as stream:
+        async with aclosing(cast("Any", self._backend.subscribe(view.name, view.params))) as stream:
             async for event in stream:
                 view.connected = True
                 view.apply(event)

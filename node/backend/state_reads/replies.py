@@ -54,7 +54,7 @@ async def as_reply(result: QueryResult, incarnation: bytes = b"") -> QueryReply:
 
 
 async def _encode_whole(rows: PagedRows) -> msgspec.Raw:
-    """Encode a large result as one array, for a linked cluster or a node of 0.6.0 or older."""
+    """Encode a large result as one array, for a linked cluster."""
     if rows.size > RESPONSE_BYTES_MAX:
         raise Refused(
             f"the result has {rows.size >> 20} MiB, and this connection carries at most {RESPONSE_BYTES_MAX >> 20}: "

@@ -5,7 +5,6 @@ from __future__ import annotations
 from node.backend.interface import Reads
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetFederation, LinkStatus
-from node.errors import Unsupported
 
 # The states of a link, and of each of its servers.
 UP = "up"
@@ -14,18 +13,12 @@ DOWN = "down"
 
 async def links(backend: Reads) -> list[LinkStatus]:
     """Return the links as this node's server sees them: the nearest first, those that are down last."""
-    try:
-        return (await call_operator(backend, GetFederation()))["Links"]
-    except Unsupported:
-        return []  # a server of an older release has no links
+    return (await call_operator(backend, GetFederation()))["Links"]
 
 
 async def is_dialable(backend: Reads) -> bool:
     """Return the servers' ``federation.dialable`` setting, which changes only when they restart."""
-    try:
-        return (await call_operator(backend, GetFederation())).get("Dialable", True)
-    except Unsupported:
-        return True
+    return (await call_operator(backend, GetFederation())).get("Dialable", True)
 
 
 async def datacenters(backend: Reads, own: str) -> list[str]:

@@ -17,10 +17,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.levels import check_leader
-from node.backend.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel
-from node.backend.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
+from node.backend.protocol.operator_rpcs import JoinWan
+from node.backend.protocol.wire import INDEX_PROBE, LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.backend.rpc.join import TIMEOUT_S, AuthenticatedServer, authenticated_connection, server_signature
 from node.backend.rpc.methods import Call
 from node.config.auto_join.resolver import JoinAddresses
@@ -46,11 +44,9 @@ from node.security.tls.join_tokens import DATACENTER, JoinToken, create_token, d
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.backoff import Backoff
-from raftstate.model.levels import RequiredLevel
 from raftstate.model.reason_codes import SECURED
 from raftstate.model.values.address import is_ip, split_host_port
 from raftstate.state.cluster_keys import key_state
-from raftstate.state.commands import SetLink
 from raftstate.state.replication_tables import replication_state
 
 log = logging.getLogger("lictor.federation")
@@ -120,12 +116,9 @@ class WanJoin:
         if error := self._local.wrong_datacenter():
             raise Refused(str(error), http_status=409)
 
-    async def _require_level(self) -> None:
-        """Raise NodeError unless this cluster has a leader, and all its servers can store a link."""
-        needed = RequiredLevel(SetLink.since_level, f"WAN federation in datacenter {self._local.config.datacenter}")
-        check_leader(
-            needed, await call_operator(self._local.backend, RaiseFeatureLevel(needed.level, needed.feature))
-        )
+    async def _require_leader(self) -> None:
+        """Raise NodeError unless this cluster has a leader, which can store a link."""
+        await self._local.backend.query(*INDEX_PROBE)
 
     def _needs_certificate(self, token: JoinToken) -> bool:
         is_encrypt = token.shared and self._key == self._local.shared_key
@@ -178,7 +171,7 @@ class WanJoin:
             name = offer.side.membership.own.name
             await self._local.admission.check_datacenter(name, request.signature, request.signed_part)
         self._require_valid_certificate()
-        await self._require_level()
+        await self._require_leader()
         own = await self._add(offer.side, offer.choices)
         if own.shares_acls and offer.side.shares_acls:
             await self._role.share()
@@ -238,7 +231,7 @@ class WanJoin:
             raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
         token = self._own_token(host, token_text)
         self._require_valid_certificate()
-        await self._require_level()  # otherwise only the other side would store the link
+        await self._require_leader()  # otherwise only the other side would store the link
         # A server without federation settings does not open the WAN port, but accepts joins on its RPC port.
         ports = (port, node.rpc_port, RPC_PORT) if port in (WAN_PORT, node.wan_port) else (port,)
         failures: list[NodeError] = []

@@ -20,7 +20,7 @@ hops: ContextVar[int] = ContextVar("hops", default=0)
 class RemoteRequest(msgspec.Struct, frozen=True, array_like=True):
     """A call for the servers of ``datacenter``.
 
-    It is wrapped in a method of its own because older servers ignore unknown fields, and would run it themselves.
+    It is wrapped in a method of its own because a server must never run it by mistake in its own datacenter.
     """
 
     datacenter: str
@@ -41,4 +41,4 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True):
     outage: str = ""
     """If this is the last known result of a datacenter that cannot be reached: the reason."""
     token_version: bytes = b""
-    """If a server relays its watch: the version of the token that it knows. Empty from 0.12.0 and older."""
+    """If a server relays its watch: the version of the token that it knows."""

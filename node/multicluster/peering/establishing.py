@@ -15,9 +15,6 @@ import uuid
 
 from msgspec.structs import replace
 
-from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.levels import check_leader
-from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.backend.protocol.peering_rpcs import (
     TOKEN_TTL_S_MAX,
     Establish,
@@ -34,7 +31,6 @@ from node.multicluster.peering.messages import Accepted, Exchange, printable
 from node.multicluster.peering.own_cluster import OwnCluster
 from node.multicluster.peering.token import PeeringToken, create_token, hash_secret, parse_token
 from node.security.tls.contexts import ALPN_JOIN
-from raftstate.model.levels import RequiredLevel
 from raftstate.model.rows.mesh_gateway import HostPort, cluster_label
 from raftstate.model.rows.peering import (
     PENDING,
@@ -49,7 +45,7 @@ from raftstate.model.values.clusters import peer_of
 from raftstate.model.values.times import format_time
 from raftstate.model.wire import from_fields_of
 from raftstate.state import certificate_authority as ca
-from raftstate.state.commands import DeletePeering, SetPeering
+from raftstate.state.commands import DeletePeering
 from raftstate.state.linked_trust import trusted_rows
 from raftstate.state.peering_routes import link_gateways, peers_through_gateways
 from raftstate.state.peerings import trust_domain_conflict
@@ -82,9 +78,7 @@ class Establishing:
         new = Peering(name, str(uuid.uuid4()), PENDING, dials, meta)
         if problem := peering_problem(new):
             raise BadRequest(problem)
-        needed = RequiredLevel(SetPeering.since_level, "cluster peering")
         backend = self._own.local.backend
-        check_leader(needed, await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature)))
         roots = await backend.query("connect.roots", mode="stale")
         if not roots.raw.trust_domain:  # the cluster has just been bootstrapped
             await backend.wait_for_change("connect.roots", {}, roots.index, CA_WAIT_S)

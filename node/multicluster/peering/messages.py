@@ -24,7 +24,7 @@ ALL_LINKS = b"all"
 
 Short = Annotated[str, msgspec.Meta(max_length=64)]
 Incarnation = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9-]{0,64}\Z")]
-"""The sender's cluster ID; see `node.multicluster.peering.incarnations`. Older releases send none."""
+"""The sender's cluster ID; see `node.multicluster.peering.incarnations`."""
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True):

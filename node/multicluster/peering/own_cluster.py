@@ -16,7 +16,6 @@ from raftstate.model.rows.link import SERVERS_MAX, LinkServer, is_server_address
 from raftstate.model.rows.mesh_gateway import HostPort, usable
 from raftstate.model.rows.peering import (
     ESTABLISHING,
-    INCARNATIONS_LEVEL,
     INCARNATIONS_MAX,
     OLDER_RELEASE,
     PEERING_PORT_KEY,
@@ -26,7 +25,6 @@ from raftstate.model.rows.peering import (
 from raftstate.model.values.address import host_port
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import SetPeering
-from raftstate.state.levels import level_of
 from raftstate.state.peering_routes import link_gateways
 from raftstate.state.peerings import DeletedPeerings, Peerings
 from raftstate.transport.link import server_address
@@ -76,19 +74,14 @@ class OwnCluster:
                 return
 
     @property
-    def stores_incarnations(self) -> bool:
-        """Whether all servers can store them. Until then, every incarnation of a peer is followed."""
-        return level_of(self.local.store()) >= INCARNATIONS_LEVEL
-
-    @property
     def incarnation(self) -> str:
-        """The ID by which a peer can recognize all of this cluster's servers; empty if some may send none."""
-        return self.local.replica.cluster_id if self.stores_incarnations else ""
+        """The ID by which a peer can recognize all of this cluster's servers."""
+        return self.local.replica.cluster_id
 
     def established(self, row: Peering, peer_id: str, remote: PeerDescription, incarnation: str) -> Peering:
         """Return a peering after a token was used with this incarnation of the peer."""
         row = replace(row, state=ESTABLISHING, peer_id=peer_id, remote=remote)
-        return chosen(row, incarnation) if self.stores_incarnations else row
+        return chosen(row, incarnation)
 
     def describe(self, row: Peering) -> PeerDescription:
         """Return this cluster's description for a peer. Raises NoLeader while the cluster is still forming."""

@@ -70,7 +70,7 @@ class Upkeep:
             if self._link.was_acknowledged or is_expired or (best is not None and best[1].deleted):
                 await own.local.backend.apply(ForgetPeering(row.id))
             return
-        if own.stores_incarnations and self._after_sightings(row) != row:
+        if self._after_sightings(row) != row:
             await own.current_rows()  # an attempt without a leader must not use up the limit
             if self._incarnation_writes.take():
                 await own.update(row, self._after_sightings)

@@ -8,7 +8,6 @@ from typing import Protocol
 from node.backend.interface import Backend
 from node.backend.state_reads.store_reads import StoreReads
 from node.config.settings import ClusterConfig
-from node.errors import Refused, Unsupported
 from node.multicluster.replication import roles
 from raftstate.model.rows.acl import Bootstrap
 from raftstate.model.rows.replication import Primary, ReplicationState
@@ -63,12 +62,7 @@ class LocalDatacenter:
 
     async def catch_up(self) -> None:
         """Wait until this server has applied all that the leader has. Raises NodeError."""
-        try:
-            result = await self.backend.query("replication.state")
-        except Unsupported:
-            raise Refused(
-                f"the leader of {self.name} runs a release without replication: upgrade all servers", http_status=503
-            ) from None
+        result = await self.backend.query("replication.state")
         await self.backend.catch_up(result.applied_index)
 
     async def update(self, change: Callable[[ReplicationState], ReplicationState | None]) -> None:

@@ -226,9 +226,7 @@ class Replication:
             status["State"] = rpcs.FAILING
             status["LastErrorMessage"] = "the secondary datacenter has no leader"
             if leader is not None:
-                status["LastErrorMessage"] = (
-                    f"its leader {leader} runs a release older than 0.4.0, or does not respond"
-                )
+                status["LastErrorMessage"] = f"its leader {leader} does not respond"
             return status
 
     async def get_leader_status(self, request: rpcs.GetLeaderReplicationStatus) -> rpcs.ReplicationStatus:

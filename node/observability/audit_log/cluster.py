@@ -12,7 +12,7 @@ from node.backend.protocol import audit_log_rpcs as rpcs
 from node.backend.protocol.audit_log_rpcs import Digests, Listing, Scan, ServerStatus, Verification
 from node.backend.protocol.declarations import OperatorRpc, encode_rpc
 from node.backend.protocol.wire import OperatorRequest, encode
-from node.errors import NodeError, Unsupported
+from node.errors import NodeError
 from node.observability.audit_log.search import merge
 from node.observability.audit_log.service import AuditLog
 from node.observability.audit_log.verification import BUCKET_SIZE, PROBLEMS_MAX, describe, differing
@@ -56,8 +56,6 @@ class ClusterAuditLog:
         async def ask(name: str, result: Awaitable[T]) -> T:
             try:
                 return await asyncio.wait_for(result, timeout_s)
-            except Unsupported:  # release 0.4.0
-                return empty(ServerStatus(name))
             except (NodeError, TimeoutError, msgspec.MsgspecError) as error:
                 return empty(ServerStatus(name, unreachable=str(error) or "timed out"))
 

@@ -13,7 +13,7 @@ from node.backend.interface import Reads
 from node.backend.protocol.audit_log_rpcs import Refusal, ReportRefusals, bounded
 from node.backend.protocol.callers import SECRET_CHARS_MAX, UNKNOWN, Caller
 from node.backend.protocol.declarations import OperatorRpc, call_operator
-from node.errors import BadRequest, NodeError, Refused, Unsupported
+from node.errors import BadRequest, NodeError, Refused
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
@@ -119,7 +119,7 @@ async def deliver(backend: Reads, report: OperatorRpc[None]) -> None:
     while True:
         try:
             await call_operator(backend, report)
-        except (Unsupported, Refused, BadRequest) as error:  # a server of release 0.5.0 or older
+        except (Refused, BadRequest) as error:
             log.debug("audit log: the server does not accept %s: %s", report.spec.name, error)
         except NodeError:
             await asyncio.sleep(RETRY_S)

@@ -40,7 +40,7 @@ _decoder = msgspec.msgpack.Decoder(WriteRecord)
 
 
 def _encode(record: WriteRecord) -> bytes:
-    return _encoder.encode(older.stored(record))
+    return _encoder.encode(record)
 
 
 def _decode(data: bytes) -> WriteRecord:

@@ -25,7 +25,7 @@ async def copy_page(recorder: Recorder, request: CopyHistory) -> Page:
     page = []
     size = 0
     async for stream, record in scan(recorder, after_index=request.after_index, before=request.before):
-        item = stream, older.stored(record)
+        item = stream, record
         page.append(item)
         size += len(msgspec.msgpack.encode(item))
         if size >= PAGE_BYTES:

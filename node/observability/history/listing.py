@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import KEY, Entries, Entry, Gap, ListHistory, RowChange, WriteRecord
-from node.observability.history import older
 from node.observability.history.archive import Archive, seconds_of
 from node.observability.history.recorder import Recorder
 from node.observability.history.scan import scan
@@ -148,7 +147,7 @@ class _Listing:
         if hidden := self._viewer.hidden_cause(change, index):
             cause = h.IMPORTED if change.cause == h.IMPORTED else hidden
             return replace(change, before=None, after=None, withheld=h.NOT_KEPT, cause=cause)
-        if self._query.omits_values or not (self._query.version or older.knows(change)):
+        if self._query.omits_values:
             return replace(change, before=None, after=None)
         if self._free_bytes < 0:
             return replace(change, before=None, after=None, withheld=h.TOO_LARGE, cause="")

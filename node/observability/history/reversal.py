@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import Obstacle, Registration, Reversal, RowChange, UndoPage
-from node.observability.history import older
 from node.observability.history.capture import has_private_key
 from node.observability.history.rows import ABSENT, entry_row, fingerprint, row_of
 from node.observability.history.selection import Viewer
@@ -39,15 +38,13 @@ _LATE = "it was written after the plan was printed"
 class Comparison:
     """Builds one page.
 
-    ``point``: for a restore, the index at which the objects are wanted; otherwise 0. ``is_for_older``: whether an
-    agent of 0.8.0 has asked.
+    ``point``: for a restore, the index at which the objects are wanted; otherwise 0.
     """
 
-    def __init__(self, store: Callable[[], Store], viewer: Viewer, point: int, *, is_for_older: bool) -> None:
+    def __init__(self, store: Callable[[], Store], viewer: Viewer, point: int) -> None:
         self._store = store
         self._viewer = viewer
         self._point = point
-        self._is_for_older = is_for_older
         self._before_owned_level: set[str] = set()
         """The intentions whose reverted writes have no record of their entry's ``Meta``, which follows them."""
         self.page = UndoPage()
@@ -74,8 +71,6 @@ class Comparison:
         if change.obstacle:
             has_come_and_gone = change.action in h.CREATIONS and trace.last == ABSENT
             return None if has_come_and_gone else change.obstacle
-        if self._is_for_older and not older.knows(change):
-            return "upgrade this agent first"
         store = self._store()
         target = row_of(change.kind, change.before)
         if self._point and getattr(target, "modify_index", 0) > self._point:

@@ -23,7 +23,7 @@ from raftstate.state.store import Store
 
 SURVEYS_MAX = 4
 _CURSOR_FORMAT = "survey"
-"""It tells our cursors from those that an earlier leader of 0.8.0 has issued."""
+"""A cursor of another format is outdated."""
 
 
 class Planner:
@@ -48,7 +48,7 @@ class Planner:
             raise outdated()
 
         point = survey.point if request.is_restore else 0
-        comparison = Comparison(self._store, viewer, point, is_for_older=not request.version)
+        comparison = Comparison(self._store, viewer, point)
         if cursor:
             end = cursor.position[0]
         else:

@@ -1,7 +1,7 @@
 """Tells the servers why this node exits, or cannot finish its start, so that ``lictor status`` shows it anywhere.
 
 It uses connections of its own, because the node's parts have stopped or never started. Nothing depends on it: a node
-whose configuration or certificate is unusable sends nothing, and servers up to 0.8.0 reject the report. A server that
+whose configuration or certificate is unusable sends nothing. A server that
 may be a copy sends nothing either, because its report would be taken for the original's.
 """
 

@@ -26,17 +26,16 @@ from raftstate.transport.notice_link import ALPN_NOTICES
 ALPN_RAFT = "lictor-raft/1"
 ALPN_RPC = "lictor-rpc/1"
 ALPN_RPC_PACED = "lictor-rpc/2"
-"""RPC with flow control (`node.backend.rpc.pacing`). Client agents offer it beside `ALPN_RPC`, which servers before
-0.4.0 select."""
+"""RPC with flow control (`node.backend.rpc.pacing`). Client agents offer it beside `ALPN_RPC`."""
 ALPN_PEER = "lictor-peer/1"
 """An extra ALPN value that servers offer. It is never selected, but puts them in the servers' handshake queue."""
 ALPN_PROBE = "lictor-probe/1"
 """An extra ALPN value, which is never selected; see `node.backend.rpc.server_probe`."""
 NOTICE_PROTOCOLS = (ALPN_NOTICES, ALPN_RPC, ALPN_PEER)
-"""What a link for stall notices offers. Servers up to 0.7.0 select RPC, and so log no rejected connection."""
+"""What a link for stall notices offers."""
 ALPN_CLUSTER = "lictor-cluster/"
 """Prefix of an ALPN value that carries the node's cluster ID. It is never selected; a server of another cluster
-rejects the connection. Servers of version 0.1.0 ignore it."""
+rejects the connection."""
 ALPN_JOIN = "lictor-join/1"
 """Used by hosts that have a join token but no certificate yet."""
 ALPN_RENEWAL = "lictor-renewal/1"

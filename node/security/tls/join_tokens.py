@@ -35,8 +35,7 @@ _SHARED = 0x10
 _STORED = 0x20
 """Added to the role's code of a stored token, which has its ID in place of the expiry."""
 _BOUND_OFFSET_S = 2**30
-"""Added to the expiry of a token that is bound to a cluster ID: 34 years, whereas a token lasts a week at most. Hosts
-that run 0.3.0 would reject a new flag, but pass the expiry on unchanged."""
+"""Added to the expiry of a token that is bound to a cluster ID: 34 years, whereas a token lasts a week at most."""
 
 
 class JoinToken(msgspec.Struct, frozen=True):
@@ -99,7 +98,7 @@ def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False
     """Return the token for a role and an expiry. Raises PkiError for an unknown role.
 
     ``key`` is the cluster key, or with ``shared`` the key derived from the hosts' shared secret.
-    ``cluster_id``: the only cluster that accepts the token. Servers that run 0.3.0 cannot verify such a token.
+    ``cluster_id``: the only cluster that accepts the token.
     """
     if cluster_id:
         expires_at += _BOUND_OFFSET_S

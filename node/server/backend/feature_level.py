@@ -94,10 +94,11 @@ class FeatureLevel:
         """The cluster's level, as far as this server has applied the log."""
         return level_of(self._store)
 
-    def has_reached(self, level: int) -> bool:
-        """Whether the cluster has a level that this server supports."""
+    @property
+    def is_at_own_level(self) -> bool:
+        """Whether the cluster has reached this server's level."""
         self._at_own_level = self._at_own_level or self.current >= LEVEL
-        return self._at_own_level or self.current >= level
+        return self._at_own_level
 
     # -- writes ----------------------------------------------------------------------------------------------------
 
@@ -112,13 +113,10 @@ class FeatureLevel:
 
     async def require(self, needed: RequiredLevel) -> None:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
-        try:
-            check_leader(
-                needed,
-                await self._operator(RaiseFeatureLevel.spec.name, {"level": needed.level, "by": needed.feature}),
-            )
-        except Unsupported:  # the leader is older and does not know this RPC
-            raise level_error(needed.feature, _servers_below(await self._query_levels(), needed.level)) from None
+        check_leader(
+            needed,
+            await self._operator(RaiseFeatureLevel.spec.name, {"level": needed.level, "by": needed.feature}),
+        )
 
     # -- older servers ---------------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ class Incarnation:
         return self._name if self._named_state is self._state() else b""
 
     def follow(self, name: bytes) -> None:
-        """Take the leader's name. Leaders up to 0.9.0 send an empty one."""
+        """Take the leader's name."""
         self._name = name
         self._named_state = self._state()
 

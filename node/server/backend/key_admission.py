@@ -1,6 +1,6 @@
 """The admission step that keeps private keys, and certificates that cannot be loaded, out of the log.
 
-Agents of this release have already normalized and sealed what they send. Older ones pass entries on unchanged.
+Agents have already normalized and sealed what they send, but the leader does not rely on that.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from node.errors import NodeError, Unsupported
+from node.errors import NodeError
 from node.tasks import Tasks
 
 SILENT_AFTER_S = 2.0
@@ -57,8 +57,6 @@ class SilentServers:
                 sent_at = clock()
                 try:
                     await self._probe(*server)
-                except Unsupported:
-                    return
                 except NodeError:
                     quick_failures = quick_failures + 1 if clock() - sent_at < QUICK_S else 0
                 else:

@@ -1,6 +1,6 @@
 """Finds the client agents that send heartbeats, but get no changes from this server. Pure.
 
-It needs nothing from the agent, so it also covers those up to 0.9.0, which wait for the indexes of a lost cluster.
+It needs nothing from the agent, so it also covers one that waits for the indexes of a lost cluster.
 """
 
 from __future__ import annotations

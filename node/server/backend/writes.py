@@ -23,7 +23,6 @@ from node.backend.acl.tokens import caller_token
 from node.backend.interface import APPLY_TIMEOUT_S, Applied
 from node.backend.protocol import wire
 from node.backend.protocol.wire import (
-    LEADER_AUTHORIZES_LEVEL,
     ApplyReply,
     ApplyRequest,
     TokenVersions,
@@ -41,11 +40,9 @@ from node.server.backend.logged_trees import LoggedTrees, may_read_trees
 from raftstate.clock import utc_now
 from raftstate.loop_load import LOOP
 from raftstate.metrics import timing
-from raftstate.model.levels import LEVEL
-from raftstate.state.commands import KVLock, ReplicateObjects, Reseal, SessionRenew, SetKeyState, Txn
-from raftstate.state.envelope import ACTOR_LEVEL
+from raftstate.state.commands import KVLock, ReplicateObjects, Reseal, SessionRenew, Txn
 from raftstate.state.refusal import Refused
-from raftstate.state.request_ids import DIGEST_LEVEL, GENERATED, digest_of_request, split_digest, with_digest
+from raftstate.state.request_ids import GENERATED, digest_of_request, with_digest
 
 if TYPE_CHECKING:
     from node.backend.rpc.client import ClientConnection
@@ -147,11 +144,6 @@ class ServerWrites:
         self._id_prefix = GENERATED + secrets.token_hex(12)
         self._count = itertools.count()
 
-    @property
-    def leader_authorizes(self) -> bool:
-        """Whether every possible leader authorizes agents' writes, and confirms token versions."""
-        return self._level.has_reached(LEADER_AUTHORIZES_LEVEL)
-
     async def apply(
         self,
         command: Command,
@@ -161,8 +153,6 @@ class ServerWrites:
         rules: bytes = b"",
     ) -> Applied:
         """See Backend.apply. ``rules``: see `apply_if_permitted`."""
-        if request_id and self._level.current < DIGEST_LEVEL:
-            request_id, _ = split_digest(request_id)
         name = command.tag()
         request = ApplyRequest(
             request_id or self._new_request_id(),
@@ -179,9 +169,8 @@ class ServerWrites:
 
     async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
         """See Backend.apply_if_permitted."""
-        if self.leader_authorizes:
-            with suppress(NotApproved):
-                return await self.apply(command, request_id=request_id, rules=rules)
+        with suppress(NotApproved):
+            return await self.apply(command, request_id=request_id, rules=rules)
         return None
 
     def apply_raw(self, request: ApplyRequest, timeout_s: float, name: str = "") -> Awaitable[bytes]:
@@ -193,10 +182,10 @@ class ServerWrites:
         LOOP.requests -= 1  # it only waits for Raft
         name = name or wire.command_name(request.command)
         primary = None if request.forwarded else self._forwarder_for(name)
-        if primary is None and self._level.has_reached(LEVEL):
+        if primary is None and self._level.is_at_own_level:
             return self._send_to_leader(name, request, timeout_s)
         send = partial(self._prepare, name, request, primary, timeout_s)
-        may_skip_check = primary is not None or not self.leader_authorizes  # another datacenter, or an older leader
+        may_skip_check = primary is not None  # the leader that applies it is in another datacenter
         if may_skip_check and self._authorize is not None and request.agent is not None and not request.forwarded:
             return self._authorize(request, send, ())
         return send()
@@ -265,7 +254,7 @@ class ServerWrites:
                 refusal = error.refusal
                 return encode(ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status)))
             request_id = request.request_id
-            if admitted != request.command and self._level.current >= SetKeyState.since_level:
+            if admitted != request.command:
                 # After a key rotation, a retry is sealed differently.
                 request_id = with_digest(request_id, digest_of_request(bytes(request.command)))
             request = msgspec.structs.replace(request, request_id=request_id, command=admitted)
@@ -295,7 +284,7 @@ class ServerWrites:
         return encode(ApplyReply(applied.index, applied.value))
 
     def _envelope(self, request: ApplyRequest) -> bytes:
-        if (actor := self._actors.for_log(request.caller)) and self._level.has_reached(ACTOR_LEVEL):
+        if actor := self._actors.for_log(request.caller):
             return encode(_RawEnvelopeWithActor(request.request_id, self._now(), request.command, actor))
         return encode(_RawEnvelope(request.request_id, self._now(), request.command))
 

@@ -12,7 +12,6 @@ from node.errors import NodeError
 from proxy.net.jobs import rounds
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, ExpireRequests
-from raftstate.state.levels import level_of
 from raftstate.state.requests import REQUEST_AGE_S, REQUESTS_MIN, count_expired
 
 log = logging.getLogger("lictor.leader")
@@ -27,7 +26,7 @@ async def expire_requests(replica: Replica, write: Callable[[Command], Awaitable
         await replica.watches.until(lambda: len(replica.machine.store.requests.rows) > REQUESTS_MIN)
         indexes.append(replica.applied_index)
         await asyncio.sleep(INTERVAL_S)
-        if len(indexes) != indexes.maxlen or level_of(replica.machine.store) < ExpireRequests.since_level:
+        if len(indexes) != indexes.maxlen:
             continue
         try:
             while replica.is_leader and count_expired(replica.machine.store, indexes[0]):

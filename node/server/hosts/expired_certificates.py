@@ -23,7 +23,6 @@ from raftstate.errors import RaftError
 from raftstate.model.reason_codes import NOT_ADMITTED
 from raftstate.state.commands import RecordCertificate, RenewExpiredCertificate
 from raftstate.state.host_certificates import is_recorded, renewal_problem
-from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.certificates")
@@ -56,7 +55,6 @@ class ExpiredCertificates:
         """Write what `note_use` has noted, one certificate at a time. Runs forever."""
         for _ in rounds():
             await self._has_work.wait()
-            await self._backend.replica.watches.until(lambda: level_of(self._store) >= RecordCertificate.since_level)
             command = next(iter(self._unrecorded))
             try:
                 if not is_recorded(self._store, command.id, command.expires_at):

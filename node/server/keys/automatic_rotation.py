@@ -23,9 +23,8 @@ from node.server.mesh_ca.authority import MeshCa, previous_root
 from proxy.net.jobs import rounds
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
-from raftstate.model.rows.certificates import CARoot, CARoots
+from raftstate.model.rows.certificates import CARoots
 from raftstate.state import certificate_authority
-from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.ca")
@@ -43,7 +42,6 @@ class Obstacle(NamedTuple):
 
 
 _CLOCKS = Obstacle("the servers' clocks do not agree", "synchronize them with NTP")
-_UPGRADE = Obstacle("the upgrade is not finalized", "lictor upgrade -finalize")
 _MIGRATION = Obstacle("a migration from Consul is in progress", "finish it: lictor migrate status")
 _EXTERNAL = Obstacle(
     "an external CA signs it",
@@ -140,8 +138,6 @@ class AutomaticRotation:
         return self._common_obstacle() if key_id_of(ca.signer) else _NO_KEY_ID
 
     def _common_obstacle(self) -> Obstacle:
-        if level_of(self._store()) < CARoot.field_levels["renewed_at"]:  # 0.7.0 would drop the old CAs
-            return _UPGRADE
         return Obstacle() if self._clocks.all_agree() else _CLOCKS
 
 

@@ -32,13 +32,11 @@ from node.host.files import update_private
 from node.security.ca.key_ring import KEY_BYTES, KeyRing, key_id, split_keys
 from node.security.ca.recovery import Encryption
 from node.security.tls.contexts import TlsFiles, load_cluster_key
-from node.server.backend.feature_level import FeatureLevel
 from node.server.backend.peers import PeerConnections
 from node.server.keys.resealing import reseal_all
 from proxy.net.jobs import rounds
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
-from raftstate.model.levels import RequiredLevel
 from raftstate.model.reason_codes import CONFLICT, SERVERS_DOWN
 from raftstate.model.rows.cluster_keys import KeyState
 from raftstate.replica.replica import Replica
@@ -66,14 +64,12 @@ class ClusterKeys:
         files: TlsFiles,
         replica: Replica,
         peers: PeerConnections,
-        level: FeatureLevel,
         apply: Callable[[Command], Awaitable[Applied]],
     ) -> None:
         self.ring = ring
         self._path = files.cluster_key
         self._replica = replica
         self._peers = peers
-        self._level = level
         self._apply = apply
         self._join_key = load_cluster_key(files.join_key) if files.join_key.exists() else b""
         self._file_lock = asyncio.Lock()
@@ -159,9 +155,8 @@ class ClusterKeys:
             log.info("keys: sealed %d secrets with key %s", count, self.ring.active_id)
         return count
 
-    async def current_state(self, feature: str, level: int = SetKeyState.since_level) -> KeyState:
-        """Return the state to base a change on. Raises Refused while a server runs an older release."""
-        await self._level.require(RequiredLevel(level, feature))
+    async def current_state(self) -> KeyState:
+        """Return the state to base a change on."""
         await self._replica.reads.barrier("consistent")
         return self.state
 
@@ -197,7 +192,7 @@ class ClusterKeys:
     async def rotate(self, request: RotateKey) -> str:
         """Create and activate a key. Raises Refused."""
         async with self._lock:
-            state = await self.current_state("rotating the cluster key")
+            state = await self.current_state()
             if request.request_id and request.request_id == state.rotation_id:
                 return state.active
             if state is NO_STATE:  # from now on, the order of a file does not decide which key is active
@@ -215,14 +210,14 @@ class ClusterKeys:
         if not request.keys or len(request.keys) % KEY_BYTES:
             raise BadRequest(f"this is not the content of a cluster.key file, which has {KEY_BYTES} bytes per key")
         async with self._lock:
-            state = await self.current_state("importing cluster keys")
+            state = await self.current_state()
             await self._distribute(request.keys)
             await self.write(state)
 
     async def retire(self, request: RetireKeys) -> list[str]:
         """Delete the inactive keys, once nothing is sealed with them. Raises Refused."""
         async with self._lock:
-            state = await self.current_state("retiring cluster keys")
+            state = await self.current_state()
             servers = await self._tell_all(ChangeServerKeys())
             active_id = key_id(self.ring.active)
             inactive = sorted({id for keys in servers for id in keys["IDs"]} - {active_id})
@@ -234,7 +229,7 @@ class ClusterKeys:
             if any(keys["Active"] != active_id for keys in await self._tell_all(ChangeServerKeys())):
                 raise Refused("a server still seals with an old key: try again", reason=CONFLICT, http_status=409)
             await self.reseal()
-            if await self.current_state("retiring cluster keys") != state:  # by a restore, or by another leader
+            if await self.current_state() != state:  # by a restore, or by another leader
                 raise Refused("the keys were changed concurrently: try again", reason=CONFLICT, http_status=409)
             await self._tell_all(ChangeServerKeys(remove=tuple(inactive)))
             await self.write(state)
@@ -248,7 +243,7 @@ class ClusterKeys:
         except ValueError:
             raise BadRequest("the recovery key is not an X25519 public key") from None
         async with self._lock:
-            state = await self.current_state("a recovery file")
+            state = await self.current_state()
             if state.recovery_key == request.public:
                 return
             if state.recovery_key and not request.replaces:

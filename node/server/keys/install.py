@@ -24,7 +24,7 @@ from node.server.keys.securing import Securing
 
 def install(core: ServerCore, hosts: Hosts) -> ClusterKeys:
     """Add the RPCs and the jobs. Return the cluster's keys."""
-    keys = ClusterKeys(core.ring, core.storage.files, core.replica, core.peers, core.level, core.backend.apply)
+    keys = ClusterKeys(core.ring, core.storage.files, core.replica, core.peers, core.backend.apply)
     _add_cluster_keys(core, keys, hosts)
     _add_ca_rotation(core, hosts)
     _add_gateway_keys(core)

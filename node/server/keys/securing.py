@@ -65,7 +65,7 @@ class Securing:
 
     async def start(self, request: Secure) -> None:
         """Stop admitting servers and datacenters by ``encrypt``, and start the first step. Raises Refused."""
-        state = await self._keys.current_state("lictor secure")
+        state = await self._keys.current_state()
         if state.secure_step:
             return
         if not state.recovery_key:

@@ -49,7 +49,7 @@ class BootstrapStatus(msgspec.Struct, frozen=True):
     initial_servers: tuple[str, ...] = msgspec.field(default=(), name="founders")
     """The servers that bootstrap the cluster, according to this one: see `founders`."""
     server: Member | None = None
-    """Its own ID and address. Servers up to 0.5.0 omit this field and the following ones."""
+    """Its own ID and address."""
     is_leader: bool = False
     is_initial: bool = True
     """Whether its own configuration lets it bootstrap a cluster."""

@@ -7,8 +7,6 @@ import statistics
 import time
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from node.backend.protocol import wire
 from node.errors import NodeError, Refused
 from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock, describe_offset
@@ -53,10 +51,10 @@ class ServerClocks:
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 connection = await self._peers.get(server.id, server.address)
-                now = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, wire.encode([]), TIMEOUT_S))
+                now = wire.decode(await connection.call(wire.HEARTBEATS, wire.encode([]), TIMEOUT_S), float)
         except (NodeError, TimeoutError):
             return None
-        return now - boot_clock() if isinstance(now, float) else None  # an older release responds with `true`
+        return now - boot_clock()
 
     def _offsets_s(self) -> dict[str, float]:
         """Return how far each other server's clock is ahead of this one's."""

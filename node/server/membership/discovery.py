@@ -16,11 +16,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from node.backend.protocol.operator_rpcs import GetRaftStatus
 from node.backend.rpc.client import ClientConnection, dial
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError, Refused
 from node.server.backend.peers import DIAL_TIMEOUT_S, call_server
-from node.server.membership.bootstrap import MEMBER, BootstrapStatus, GetBootstrapStatus
+from node.server.membership.bootstrap import BootstrapStatus, GetBootstrapStatus
 from node.server.membership.directory import ServerDirectory
 from proxy.net.jobs import rounds
 from raftstate.model.reason_codes import DUPLICATE_SERVER
@@ -170,12 +169,5 @@ class Discovery:
         return status
 
     async def _exchange(self, connection: ClientConnection) -> BootstrapStatus:
-        try:
-            status = await call_server(connection, GetBootstrapStatus(self._own_status()), QUERY_TIMEOUT_S)
-        except Unsupported:
-            # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
-            rows = (await call_server(connection, GetRaftStatus(), QUERY_TIMEOUT_S))["members"]
-            return BootstrapStatus(
-                MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)
-            )
+        status = await call_server(connection, GetBootstrapStatus(self._own_status()), QUERY_TIMEOUT_S)
         return msgspec.convert(status, BootstrapStatus)

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.backend.protocol.election_rpcs import ELECTION_KEY, Election, GetLostLeader, LostLeader
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.known_nodes import server_names_in
 from node.server.membership.leader_contact import TICK_S, EarlierWrites, LeaderContact
@@ -118,27 +118,19 @@ class Elections:
         return KVSet(ELECTION_KEY, msgspec.json.encode(election))
 
     async def _reports(self, request: GetLostLeader) -> dict[str, LostLeader | None]:
-        """Return what the voters remember, by Raft ID; nothing if only servers of an older release could know it."""
+        """Return what the voters remember, by Raft ID."""
         own = await self.lost_leader(request)
         reports = {self._replica.id: own}
         if own is not None and own["Seconds"] < FAILOVER_S_MAX:
             return reports
-        older = []
 
         async def ask(member: Member) -> None:
             reports[member.id] = None
             with suppress(NodeError, TimeoutError):
                 async with asyncio.timeout(ASK_TIMEOUT_S):
                     connection = await self._peers.get(member.id, member.address)
-                    try:
-                        reports[member.id] = await call_server(connection, request, ASK_TIMEOUT_S)
-                    except (Unsupported, Refused):  # up to 0.9.0
-                        older.append(member.id)
+                    reports[member.id] = await call_server(connection, request, ASK_TIMEOUT_S)
 
         others = [member for member in self._replica.members() if member.voter and member.id != self._replica.id]
         await asyncio.gather(*map(ask, others))
-        known = next(filter(None, reports.values()), None)
-        if known is None:
-            return {} if older else reports
-        assumed: LostLeader = {**known, "WasPaused": False}
-        return reports | dict.fromkeys(older, assumed)
+        return reports

@@ -12,9 +12,9 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 
 from node.backend.protocol.consensus_rpcs import GiveUpVote
-from node.backend.protocol.operator_rpcs import AddPeer, GetRaftConfiguration, GetRaftStatus, Leave, WasRemovedAsDead
+from node.backend.protocol.operator_rpcs import AddPeer, GetRaftConfiguration, GetRaftStatus, WasRemovedAsDead
 from node.backend.rpc.client import ClientConnection
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError, Refused
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.bootstrap import MEMBER
 from node.server.membership.directory import ServerDirectory
@@ -89,10 +89,7 @@ class Joining:
     async def _give_up_vote_at(self, connection: ClientConnection, request: GiveUpVote) -> CommittedMembers:
         listed = (await committed_members(connection)).members.get(self._own.id)
         if listed is None or listed.voter:  # if it is not listed, its removal may still be uncommitted
-            try:
-                await call_server(connection, request, REMOVE_TIMEOUT_S)
-            except Unsupported:  # up to 0.8.0
-                await call_server(connection, Leave(self._own.id), REMOVE_TIMEOUT_S)
+            await call_server(connection, request, REMOVE_TIMEOUT_S)
         return await committed_members(connection)
 
     async def join_if_unknown(self, leader_wait_s: float = LEADER_WAIT_S) -> None:

@@ -53,7 +53,6 @@ class LostVotes:
         member = Members(self._replica.members()).get(server)
         if member is None:
             return
-        address = address or member.address  # 0.8.0 sends none
         silent_s = await self._silence_s(server)
         if silent_s < SILENT_S:
             raise duplicate_error(member, address)

@@ -9,7 +9,6 @@ from node.errors import NodeError, Refused
 from node.server.backend.backend import ServerBackend
 from raftstate.state.commands import RecordHost
 from raftstate.state.hosts import Hosts
-from raftstate.state.levels import level_of
 
 log = logging.getLogger("lictor.server")
 
@@ -24,7 +23,7 @@ async def record_own_name(backend: ServerBackend) -> None:
     def is_needed() -> bool:
         store = replica.machine.store
         is_unknown = backend.host_id not in store.of(Hosts).rows
-        return bool(new_name or is_unknown) and level_of(store) >= RecordHost.since_level
+        return bool(new_name or is_unknown)
 
     await replica.watches.until(is_needed)
     while True:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from node.backend.protocol.consensus_rpcs import BeginRepair
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError, Refused
 from node.host.backup_files import LOCAL_DIRECTORY, UNIT_DIRECTORY, latest_backup
 from node.host.stored_files import Damaged
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
@@ -129,10 +129,7 @@ class Repair:
         if self._remembered is not None and self._remembered.cluster_id not in ("", cluster_id):
             raise Refused(f"it belongs to another cluster, {cluster_id}")
         request = BeginRepair(self._id, self._error.damage, self._node.rpc_endpoint)
-        try:
-            return await call_server(connection, request, request.spec.timeout_s)
-        except Unsupported:  # up to 0.7.0; the rejoin asks for the removal
-            return ""
+        return await call_server(connection, request, request.spec.timeout_s)
 
     def _was_alone(self) -> bool:
         if self._remembered is None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
@@ -33,7 +32,7 @@ from raftstate.entries.gateway_hosts import api_gateway_names, hosts_of_entry
 from raftstate.entries.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, uses_default_hosts
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.metrics import counter
-from raftstate.model.rows.catalog import GATEWAYS, VERSION_META, CatalogNode, ServiceInstance
+from raftstate.model.rows.catalog import GATEWAYS, CatalogNode, ServiceInstance
 from raftstate.model.rows.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
 from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.durations import format_duration, parse_duration_s
@@ -324,7 +323,7 @@ class MeshCa:
         if instance_row is not None and instance_row.kind in GATEWAYS:
             hosts = self._hosts_of(service)
             plan = replace(plan, hosts=hosts.required, optional_hosts=hosts.optional)
-        if (chain := signer.root.external_chain) and not (plan.optional_hosts and self._needs_default_hosts(node)):
+        if chain := signer.root.external_chain:
             plan = fit_leaf(plan, chain)
         now = utc_now()
         leaf = sign_leaf(plan, signer, now=now, ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
@@ -346,12 +345,6 @@ class MeshCa:
         """Return the hostnames of each gateway that presents a leaf of this CA to its clients."""
         names = [name for kind in (INGRESS, API_GATEWAY.name) for name, _ in self._listing(kind)]
         return {name: hosts for name in names if (hosts := self._hosts_of(name)).required}
-
-    def _needs_default_hosts(self, node: str) -> bool:
-        """Whether an agent runs 0.5.0 or older, which does not use a gateway's leaf that lacks them."""
-        catalog_node: CatalogNode | None = self._run_query("catalog.node", {"node": node}).value
-        version = catalog_node.node.meta.get(VERSION_META, "") if catalog_node is not None else ""
-        return not version or re.match(r"0\.[0-5]\.", version) is not None
 
     def _hosts_of(self, gateway: str) -> GatewayHosts:
         """Return the hostnames of a gateway whose entry enables TLS.

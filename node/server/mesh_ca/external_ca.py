@@ -22,12 +22,12 @@ from node.backend.protocol import ca_rpcs
 from node.backend.protocol.operator_rpcs import RotateRoot
 from node.config.vault_settings import VAULT, VaultSettings, from_api, parse_vault
 from node.errors import NodeError, Refused
-from node.host.x509 import key_id_of, key_pem
+from node.host.x509 import key_pem
 from node.security.ca import issuers
 from node.security.ca.bundles import Chain, parse_bundle
 from node.security.ca.key_ring import SealError
 from node.security.ca.name_constraints import forbidden_hosts
-from node.security.ca.signing import Signed, Signer, default_key_id, load_key, new_key
+from node.security.ca.signing import Signed, Signer, load_key, new_key
 from node.server.mesh_ca.authority import Apply, MeshCa
 from node.server.mesh_ca.vault_client import Lease, VaultSession, credentials_digest, vault_session
 from proxy.http_client.environment import ProxyEnvironment
@@ -50,9 +50,6 @@ TICK_S = 1.0
 RETRY_S = 60.0
 """The pause after a failure, and between renewals, which Vault may cut short."""
 CHECK_INTERVAL_S = 86400.0
-FEATURE = "an external CA"
-KEY_ID_LEVEL = 4
-"""A leader of release 0.5.0 would sign leaves that name their issuer by the default key identifier."""
 NOT_SECURED = (
     "the cluster's keys derive from `encrypt`, so every host could sign with an externally trusted key: "
     "first run `lictor secure`"
@@ -92,8 +89,8 @@ class KeyStateSource(Protocol):
     def state(self) -> KeyState:
         """The state on this server."""
 
-    async def current_state(self, feature: str, level: int = ...) -> KeyState:
-        """Return the state to base a change on. Raises Refused while a server runs an older release."""
+    async def current_state(self) -> KeyState:
+        """Return the state to base a change on."""
 
 
 class Sealer(Protocol):
@@ -199,7 +196,7 @@ class ExternalCa:
         log.warning("ca: Vault at %s signs the root from now on", settings.address)
 
     async def _require_ready(self, *, by_hand: bool = False) -> None:
-        await self._keys.current_state(FEATURE)
+        await self._keys.current_state()
         if not self._is_secured:
             raise Refused(NOT_SECURED, http_status=409)
         if by_hand and self._state.provider == VAULT:
@@ -211,8 +208,6 @@ class ExternalCa:
         """Return a root and its verified chain. The root is a new one if the issuer has renamed the active one."""
         signed = await asyncio.to_thread(issuers.signed_root, signer, bundle, self._authority.trials())
         self._authority.require_distinct(signed.signer.certificate)
-        if key_id_of(signed.signer.certificate) != default_key_id(signer.key):
-            await self._keys.current_state("a key identifier that the external CA has chosen", KEY_ID_LEVEL)
         return signed
 
     async def _try_leaves(self, signed: Signed) -> list[str]:
@@ -313,7 +308,7 @@ class ExternalCa:
 
     async def remove(self, request: ca_rpcs.RemoveExternalCa) -> None:
         async with self._lock:
-            await self._keys.current_state(FEATURE)
+            await self._keys.current_state()
             unsigned = Signed(self._authority.active_signer(), "")
             changes = {"vault": {}, "sealed_vault": b"", "sealed_next_key": b"", "error": ""}
             await self._write(unsigned, provider="", **changes, **_token_fields(Lease()))
@@ -397,7 +392,7 @@ class ExternalCa:
 
     async def _maintain(self) -> None:
         if self._offered is not None:
-            await self._keys.current_state(FEATURE)
+            await self._keys.current_state()
             if (offered := self._offered) is not None:
                 await self._write_vault(offered, Lease())
         if self._state.provider != VAULT:

@@ -17,7 +17,6 @@ from node.server.backend.token_secrets import TokenSecrets
 from raftstate.model.rows.cluster_keys import MIGRATION_NAME
 from raftstate.state import migration
 from raftstate.state.commands import DelegateMigration, MigrationCommand, MirrorToken
-from raftstate.state.levels import level_of
 from raftstate.state.migration_tables import CompletedHandovers, job_of, migration_of
 from raftstate.state.store import Store
 
@@ -67,7 +66,7 @@ class MigrationHandlers:
             tuple(sorted(set(self._nodes.agents()) - servers)),
             self._defaults().acl_policy,
             self._defaults().intention_policy,
-            can_delegate=level_of(self._nodes.store) >= DelegateMigration.since_level,
+            can_delegate=True,
             is_delegated=job is not None,
             handover=job.handover if job is not None else None,
             is_handed_over=bool(self._nodes.store.of(CompletedHandovers).rows),

@@ -17,6 +17,7 @@ from node.backend.protocol import migration_rpcs
 from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol.access_settings import AccessDefaults
 from node.backend.protocol.declarations import RPCS, decode_rpc
+from node.backend.protocol.replication_rpcs import PRIMARY, GetReplicationStatus, ReplicationStatus
 from node.backend.state_reads.store_reads import StoreReads, outcome
 from node.config.settings import Limits
 from node.errors import Refused, Unsupported
@@ -30,7 +31,7 @@ from node.server.backend.key_admission import KeyAdmission
 from node.server.backend.token_secrets import TokenSecrets
 from node.server.migration.operations import MigrationHandlers
 from raftstate.clock import utc_now
-from raftstate.model.levels import LEVEL, RequiredLevel
+from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import Node
 from raftstate.model.wire import from_msgpack, to_msgpack
 from raftstate.replica.watch import Watches
@@ -48,7 +49,6 @@ class ScratchCluster(msgspec.Struct, frozen=True):
 
     datacenter: str
     acl_enabled: bool = False
-    level: int = LEVEL
     command_bytes_max: int = Limits().command_bytes_max
 
 
@@ -69,7 +69,7 @@ class ScratchBackend:
         keys = GatewayKeys(lambda: self.store, secrets)
         self._admission = Admission(lambda: self.store, KeyAdmission(lambda: self.store, keys))
         self._handlers = self._operator_handlers(secrets, keys)
-        self._commit(c.KVSet(levels.KEY, b"%d" % cluster.level)).unwrap()
+        self._commit(c.KVSet(levels.KEY, b"%d" % LEVEL)).unwrap()
         # The state learns the name of its datacenter from its nodes.
         self._commit(c.CatalogRegister(node=Node(NODE, "127.0.0.1", datacenter=cluster.datacenter))).unwrap()
 
@@ -78,6 +78,8 @@ class ScratchBackend:
         migration = MigrationHandlers(lambda: defaults, self, self, secrets, partial(self.query, "migration.get"))
         handlers: dict[Any, Any] = {
             rpcs.SealKey: keys.seal,
+            rpcs.GetFederation: self._federation,
+            GetReplicationStatus: self._replication,
             rpcs.WriteBatch: BatchWrites(self.apply, self.tokens, self._query_locally).run,
             migration_rpcs.GetMigration: migration.status,
             migration_rpcs.ListTokenVersions: migration.token_versions,
@@ -88,6 +90,13 @@ class ScratchBackend:
             writes = AclWrites(self.apply, self.tokens, secrets, Path(os.devnull), self._query_locally, check)
             handlers |= {rpcs.WriteAcl: writes.run, rpcs.OpenSecrets: writes.secrets}
         return handlers
+
+    async def _federation(self, request: rpcs.GetFederation) -> rpcs.FederationStatus:
+        datacenter = self._cluster.datacenter
+        return {"Datacenter": datacenter, "Server": NODE, "Links": [], "JoinError": "", "Dialable": True}
+
+    async def _replication(self, request: GetReplicationStatus) -> ReplicationStatus:
+        return unreplicated_status(self._cluster.datacenter)
 
     async def aclose(self) -> None:
         """End all subscriptions."""
@@ -109,8 +118,7 @@ class ScratchBackend:
     async def apply(
         self, command: c.Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
-        """See `Backend`. Raises Refused if the command is too large, or needs a higher feature level."""
-        self._require_level(levels.required_level(command))
+        """See `Backend`. Raises Refused if the command is too large."""
         encoded = msgspec.Raw(to_msgpack(command))
         try:
             if command.tag() in ADMITTED_TAGS:
@@ -121,10 +129,6 @@ class ScratchBackend:
 
     async def apply_if_permitted(self, command: c.Command, rules: bytes, request_id: str | None) -> None:
         """See Backend.apply_if_permitted. There is no leader to ask."""
-
-    def _require_level(self, needed: RequiredLevel) -> None:
-        if needed.level > self._cluster.level:
-            raise Refused(f"{needed.feature} cannot be stored yet: run lictor upgrade -finalize", http_status=409)
 
     def _commit(self, command: Any, request_id: str = "") -> Applied:
         data = encode_envelope(Envelope(request_id, utc_now().isoformat(), command))
@@ -186,3 +190,20 @@ class ScratchBackend:
     sign_leaf = _unsupported
     snapshot_save = _unsupported
     snapshot_restore = _unsupported
+
+
+def unreplicated_status(datacenter: str) -> ReplicationStatus:
+    """Return the status of a datacenter that is its own primary."""
+    return {
+        "State": PRIMARY,
+        "PrimaryDatacenter": datacenter.lower(),
+        "Epoch": 0,
+        "ReplicatedIndex": 0,
+        "LagMs": None,
+        "LastSuccess": "",
+        "LastError": "",
+        "LastErrorMessage": "",
+        "Conflicts": [],
+        "ConflictCount": 0,
+        "DiscardedChanges": 0,
+    }

@@ -109,7 +109,7 @@ class QueryRpc:
 
     async def _reply(self, call: Call, request: QueryRequest, work: Work) -> bytes:
         mode = wire.read_mode(request.mode)
-        is_confirmed = request.token_versions and mode != "stale" and self._backend.writes.leader_authorizes
+        is_confirmed = request.token_versions and mode != "stale"
         restriction = await self._authorize(call, request, request.token_versions if is_confirmed else ())
         is_forwarded = request.forwarded and call.peer.role == SERVER
         result = await self._backend.start_query(
@@ -134,7 +134,7 @@ class QueryRpc:
         return encode(await as_reply(result, self._backend.incarnation.lead() if is_leader else b""))
 
     async def _whole_result(self, call: Call, request: QueryRequest, result: QueryResult, work: Work) -> QueryResult:
-        """Add the rows for a node of 0.6.0 or older, which needs them in one response."""
+        """Add the rows for a linked cluster, which needs them in one response."""
         try:
             async with asyncio.timeout(WAIT_S_MAX):
                 await call.reserve_buffer()

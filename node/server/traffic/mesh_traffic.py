@@ -313,8 +313,7 @@ class MeshTraffic:
             for node, report in sorted(reports, key=lambda item: item[0])
             for user in report.token_users or ()
         ]
-        older = {node for node, report in reports if report.token_users is None}.intersection(self._agents())
-        return {"Users": users, "Unknown": sorted(silent | older)}
+        return {"Users": users, "Unknown": sorted(silent)}
 
     async def routes(self, rpc: GetRouteTraffic) -> dict[str, list[RouteTraffic]]:
         """Return the traffic of the routes of one ``gateway``, or of all."""

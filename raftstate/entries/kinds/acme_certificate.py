@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
-from typing import ClassVar
+from collections.abc import Collection
 
 import msgspec
 
@@ -13,7 +12,6 @@ from raftstate.entries.kinds.acme_dns import DnsSettings
 from raftstate.entries.kinds.api_gateway import Listener
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Problems, StatusEntry
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.values.address import is_ip
 from raftstate.model.wire import Wire
 
@@ -40,8 +38,6 @@ class ExternalAccount(Wire, frozen=True):
 class AcmeEntry(StatusEntry, frozen=True):
     """``acme-certificate``"""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"dns": 2}
-
     hosts: tuple[str, ...] = ()
     email: str = ""
     terms_agreed: bool = False
@@ -56,10 +52,6 @@ class AcmeEntry(StatusEntry, frozen=True):
     def uses_dns(self) -> bool:
         """Whether the hosts are validated by DNS-01."""
         return self.dns is not None or self.challenge == DNS_01
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the entry needs."""
-        return RequiredLevel(2, "the dns-01 challenge") if self.uses_dns else NO_LEVEL
 
     @property
     def url(self) -> str:

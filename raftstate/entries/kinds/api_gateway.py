@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, ClassVar
 
 import msgspec
@@ -22,7 +21,6 @@ from raftstate.entries.schema import (
 from raftstate.entries.unsupported import is_non_default
 from raftstate.entries.untyped_fields import checked_fields
 from raftstate.entries.upstream_limits import GatewayLimits
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS, PROTOCOLS
 from raftstate.model.proxy.sidecar import ClientValidation
 from raftstate.model.rows.catalog import KIND_INGRESS_GATEWAY
@@ -82,8 +80,6 @@ class _TlsField(Schema, frozen=True):
 
 class ListenerTls(Schema, frozen=True):
     """``TLS`` of a listener. It terminates TLS for HTTP or TCP, unless ``Mode`` is ``passthrough``."""
-
-    field_levels: ClassVar[Mapping[str, int]] = {"mode": 2, "alpn": 2}
 
     certificates: tuple[CertificateRef, ...] = ()
     min_version: str = ""
@@ -147,8 +143,6 @@ class ProxyProtocol(Schema, frozen=True):
 
 class Listener(Schema, frozen=True):
     """One of a gateway's ``Listeners``."""
-
-    field_levels: ClassVar[Mapping[str, int]] = {"client_addresses": 2, "proxy_protocol": 2}
 
     name: str = ""
     port: int = 0
@@ -247,8 +241,6 @@ class GatewayEntry(StatusEntry, frozen=True):
     """A `GatewayTls`, or any empty values, which older releases stored unchecked."""
     defaults: GatewayLimits | None = None
 
-    field_levels: ClassVar[Mapping[str, int]] = {"defaults": 4}
-
     @property
     def served_listeners(self) -> tuple[Listener, ...]:
         """The listeners, with the TLS settings that they inherit."""
@@ -272,15 +264,6 @@ class GatewayEntry(StatusEntry, frozen=True):
                 "each listener on a port its own Hostname"
             )
             yield f"Listeners[{number}].Port", text
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the entry needs. Servers at level 1 reject listeners that share a port."""
-        if is_non_default(self.tls, ()):
-            return RequiredLevel(4, "TLS of an api-gateway")
-        if any(item.protocol in ("http2", "grpc") for item in self.listeners):
-            return RequiredLevel(4, "a listener with Protocol http2 or grpc")
-        shares_port = len({item.port for item in self.listeners}) < len(self.listeners)
-        return RequiredLevel(2, "sharing a port among Listeners") if shares_port else NO_LEVEL
 
 
 def _port_conflicts(listener: Listener, other: Listener) -> Problems:

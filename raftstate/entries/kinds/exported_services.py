@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import ClassVar
-
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.model.rows.peering import ROUTING_FIELD, peer_name_problem
@@ -38,7 +35,6 @@ class Export(NamespacedSchema, frozen=True):
     consumers: tuple[Consumer, ...] = ()
     apply_resolver_and_splitter: bool = False
 
-    field_levels: ClassVar[Mapping[str, int]] = {"apply_resolver_and_splitter": 3}
     required_fields = ("Name",)
     accepts_all_namespaces = True
 

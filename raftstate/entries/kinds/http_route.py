@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -29,7 +29,6 @@ from raftstate.entries.schema import (
     duplicate_indexes,
 )
 from raftstate.entries.upstream_limits import Settings, gateway_limits, warn_if_invalid
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import HeaderChange, Redirect
 from raftstate.model.proxy.route_filters import Cors, PathModifier
 from raftstate.model.rows.jwt import JwtRequirement
@@ -52,7 +51,6 @@ class Parent(NamespacedSchema, frozen=True):
     port: int = 0
 
     required_fields = ("Name",)
-    field_levels: ClassVar[Mapping[str, int]] = {"port": 2}
 
     def selects(self, listener: str, port: int) -> bool:
         """Whether the route is attached to the gateway's listener with this name and port."""
@@ -84,8 +82,6 @@ class HeaderMatcher(Matcher, frozen=True):
     """A condition on a header."""
 
     invert: bool = False
-
-    field_levels: ClassVar[Mapping[str, int]] = {"invert": 4}
 
 
 ANY_PATH = Matcher("prefix", value="/")
@@ -131,12 +127,6 @@ class Rewrite(Schema, frozen=True):
     """A string, which is Consul's form, replaces the matched path or prefix."""
     hostname: str = ""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"hostname": 2}
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the form of ``Path`` requires."""
-        return NO_LEVEL if isinstance(self.path, str) else RequiredLevel(2, "URLRewrite.Path as an object")
-
     def problems(self) -> Problems:
         if isinstance(self.path, str):
             yield from rewrite_path_problems(self.path, "Path")
@@ -154,8 +144,6 @@ class RetryFilter(Schema, frozen=True):
     retry_on_connection_failure: bool = False
     backoff: Duration = 0
 
-    field_levels: ClassVar[Mapping[str, int]] = {"backoff": 2}
-
     def problems(self) -> Problems:
         return retry_problems(self)
 
@@ -171,8 +159,6 @@ class TimeoutFilter(Schema, frozen=True):
     idle_timeout: Duration = 0
     backend_request_timeout: Duration = 0
 
-    field_levels: ClassVar[Mapping[str, int]] = {"backend_request_timeout": 2}
-
     def input_problems(self) -> Problems:
         if 0 < parse_duration_s(self.request_timeout) < parse_duration_s(self.backend_request_timeout):
             yield "BackendRequestTimeout", "limits one attempt, so it must not be longer than RequestTimeout"
@@ -180,16 +166,6 @@ class TimeoutFilter(Schema, frozen=True):
 
 class Filters(Schema, frozen=True):
     """The filters applied to a request."""
-
-    field_levels: ClassVar[Mapping[str, int]] = {
-        "client_addresses": 2,
-        "forward_auth": 2,
-        "compression": 2,
-        "grpc_web": 2,
-        "skip_default_jwt": 2,
-        "cors": 2,
-        "request_mirror": 2,
-    }
 
     headers: tuple[HeaderChange, ...] = ()
     url_rewrite: Rewrite | None = msgspec.field(default=None, name="URLRewrite")
@@ -205,15 +181,6 @@ class Filters(Schema, frozen=True):
     skip_default_jwt: bool = msgspec.field(default=False, name="SkipDefaultJWT")
     cors: Cors | None = msgspec.field(default=None, name="CORS")
     request_mirror: tuple[RequestMirror, ...] = ()
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the redirect requires."""
-        redirect = self.request_redirect
-        if redirect is not None and (
-            redirect.path is not None or not (redirect.scheme or redirect.hostname or redirect.port)
-        ):
-            return RequiredLevel(2, "a RequestRedirect by Path or StatusCode")
-        return NO_LEVEL
 
     def problems(self) -> Problems:
         if self.skip_default_jwt and self.jwt is not None:
@@ -239,8 +206,6 @@ class BackendSchema(NamespacedSchema, frozen=True):
     name: str = ""
     port: str = ""
     """A Lictor extension: the name of a port, instead of the default one."""
-
-    field_levels: ClassVar[Mapping[str, int]] = {"port": 3}
 
     @property
     def reference(self) -> str:
@@ -283,11 +248,6 @@ class RouteService(BackendSchema, frozen=True):
     def limit_fields(self) -> Mapping[str, Any] | None:
         return self.limits
 
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the service's own redirect requires."""
-        has_redirect = self.filters is not None and self.filters.request_redirect is not None
-        return RequiredLevel(2, "RequestRedirect of a service") if has_redirect else NO_LEVEL
-
     def problems(self) -> Problems:
         if self.weight < 0:
             yield "Weight", f"{self.weight} must not be negative"
@@ -304,8 +264,6 @@ class Rule(Schema, frozen=True):
     response_filters: ResponseFilters | None = None
     services: tuple[RouteService, ...] = ()
     name: str = ""
-
-    field_levels: ClassVar[Mapping[str, int]] = {"name": 2}
 
     def problems(self) -> Problems:
         yield from count_problems(self.services, "Services")

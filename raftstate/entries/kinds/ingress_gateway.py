@@ -11,7 +11,6 @@ from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.http_route import BackendSchema
 from raftstate.entries.schema import Entry, Problems, Schema, count_problems, duplicate_indexes
 from raftstate.entries.upstream_limits import warn_if_invalid
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS, HeaderChange
 
 ALL = "*"
@@ -124,12 +123,6 @@ class IngressEntry(Entry, frozen=True):
     listeners: tuple[IngressListener, ...] = ()
     tls: IngressTls | None = None
     defaults: dict[str, Any] | None = None
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the ``Hosts`` require."""
-        hosts = (host for listener in self.listeners for service in listener.services for host in service.hosts)
-        needs_level_2 = any(":" in host or "_" in host for host in hosts)
-        return RequiredLevel(2, "a host with a port or an underscore") if needs_level_2 else NO_LEVEL
 
     def problems(self) -> Problems:
         yield from count_problems(self.listeners, "Listeners")

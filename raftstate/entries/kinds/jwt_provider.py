@@ -17,7 +17,6 @@ import msgspec
 from raftstate.entries.http_validation import TOKEN
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, Problems, Schema, count_problems
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.rows.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
 from raftstate.model.values.header_names import folded_name
 from raftstate.model.values.input_warnings import warn
@@ -179,10 +178,6 @@ class ProviderEntry(Entry, frozen=True):
     def uses_discovery(self) -> bool:
         """Whether the JWKS endpoint is found through the issuer."""
         return self.key_source.remote is not None and not self.key_source.remote.uri
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the entry needs."""
-        return RequiredLevel(2, "OIDC discovery") if self.uses_discovery else NO_LEVEL
 
     def problems(self) -> Problems:
         if (self.key_source.local is None) == (self.key_source.remote is None):

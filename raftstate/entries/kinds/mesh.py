@@ -7,15 +7,14 @@ only values that match the sidecars' fixed behavior are accepted.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, Problems, Schema
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
-from raftstate.model.rows.new_defaults import ALL_NAMES, NAMES_IGNORE_CASE
+from raftstate.model.rows.new_defaults import ALL_NAMES
 from raftstate.model.values.ecdh_curves import COMMON_DEFAULTS, CURVES, POST_QUANTUM, EcdhCurves
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire
@@ -38,7 +37,6 @@ class DirectionalTls(Schema, frozen=True):
     cipher_suites: tuple[str, ...] = ()
     ecdh_curves: tuple[str, ...] = msgspec.field(default=(), name="ECDHCurves")
 
-    field_levels: ClassVar[Mapping[str, int]] = {"ecdh_curves": 4}
     unsupported_fields = {
         "TLSMinVersion": (_TLS, ("TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")),
         "TLSMaxVersion": (_TLS, ("TLS_AUTO", "TLSv1_3")),
@@ -132,15 +130,9 @@ class MeshEntry(Entry, frozen=True):
     drain_timeout: Duration = 0
     """A Lictor extension; see `raftstate.model.proxy.draining`."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"new_defaults": 4, "drain_timeout": 5}
     unsupported_fields = {
         "ValidateClusters": ("it is specific to Envoy", ()),
     }
-
-    def needed_level(self) -> RequiredLevel:
-        """This default changes how commands are applied."""
-        name = NAMES_IGNORE_CASE.name
-        return RequiredLevel(8, name) if (self.new_defaults or {}).get(name) else NO_LEVEL
 
     def input_problems(self) -> Problems:
         for name in self.new_defaults or ():

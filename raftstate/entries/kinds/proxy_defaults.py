@@ -8,13 +8,12 @@ from typing import Any
 import msgspec
 
 from raftstate.entries.exposed import exposed_problems
-from raftstate.entries.extensions import extension_problems, extensions_level
+from raftstate.entries.extensions import extension_problems
 from raftstate.entries.kinds.definition import EditorHelp, Kind
-from raftstate.entries.permissive import tls_mode_level, tls_mode_problems
+from raftstate.entries.permissive import tls_mode_problems
 from raftstate.entries.schema import Entry, Problems, Schema
 from raftstate.entries.transparent import transparent_problems
 from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, NO_LOCALITY, is_non_default
-from raftstate.model.levels import RequiredLevel
 from raftstate.model.proxy.envoy_keys import ENVOY_KEYS, GATEWAY_PREFIXES, JSON_KEYS
 from raftstate.model.proxy.plan import PROTOCOLS
 from raftstate.model.proxy.settings import DECLARED, NUMBERS, resolve_settings, settings_of
@@ -68,10 +67,6 @@ class GlobalEntry(Entry, frozen=True):
         "FailoverPolicy": ("failover always follows the order of a service-resolver's targets", ("sequential",)),
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
     }
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``MutualTLSMode`` and ``EnvoyExtensions`` require."""
-        return max(tls_mode_level(self.mutual_tls_mode), extensions_level(self.envoy_extensions))
 
     def problems(self) -> Problems:
         yield from extension_problems(self.envoy_extensions)

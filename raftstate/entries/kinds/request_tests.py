@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.service_router import RequestSelector
@@ -71,7 +70,6 @@ class MirrorSchema(RequestSelector, frozen=True):
 class TestsEntry(Entry, frozen=True):
     """The schema of a ``request-tests`` entry, which configures fault injection and mirroring."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"connections": 5}
     until: str = ""
     faults: tuple[FaultSchema, ...] = ()
     mirrors: tuple[MirrorSchema, ...] = ()

@@ -9,15 +9,14 @@ import msgspec
 
 from raftstate.entries.destination import BadDestination, destination
 from raftstate.entries.exposed import exposed_problems
-from raftstate.entries.extensions import extension_problems, extensions_level
+from raftstate.entries.extensions import extension_problems
 from raftstate.entries.kinds.definition import EditorHelp, Kind
-from raftstate.entries.permissive import tls_mode_level, tls_mode_problems
+from raftstate.entries.permissive import tls_mode_problems
 from raftstate.entries.rate_limits import rate_limit_problems
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema
 from raftstate.entries.transparent import transparent_problems
 from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY
 from raftstate.entries.upstream_limits import Limits, PassiveHealthCheck
-from raftstate.model.levels import RequiredLevel
 from raftstate.model.proxy.plan import PROTOCOLS
 from raftstate.model.proxy.settings import DECLARED, ENTRY_FIELDS, NUMBERS, TYPES
 from raftstate.model.rows.ports import port_names_problem
@@ -38,7 +37,6 @@ class UpstreamSchema(NamespacedSchema, frozen=True):
     balance_outbound_connections: str = ""
     peer: str = ""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"peer": 2}
     unsupported_fields = {"MeshGateway": MESH_GATEWAY, "BalanceOutboundConnections": CONNECTION_BALANCE}
 
     def problems(self) -> Problems:
@@ -114,21 +112,13 @@ class DefaultsEntry(_WithProxySettings, frozen=True):
     ports: tuple[PortDefaults, ...] | None = None
     """A Lictor extension: the named ports whose protocol is not the service's."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {
-        "trust_forwarded_for": 3,
-        "ports": 3,
-        **{key: DECLARED[key].level for key in ENTRY_FIELDS if DECLARED[key].level},
-    }
+    field_levels: ClassVar[Mapping[str, int]] = {key: DECLARED[key].level for key in ENTRY_FIELDS}
     unsupported_fields = {
         "MeshGateway": MESH_GATEWAY,
         "BalanceInboundConnections": CONNECTION_BALANCE,
         "MaxRequestHeadersKB": ("request headers are always limited to 64 KB", ()),
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``MutualTLSMode`` and ``EnvoyExtensions`` require."""
-        return max(tls_mode_level(self.mutual_tls_mode), extensions_level(self.envoy_extensions))
 
     def problems(self) -> Problems:
         yield from extension_problems(self.envoy_extensions)

@@ -9,9 +9,6 @@ Source: Consul's page on the service-intentions configuration entry.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import ClassVar
-
 import msgspec
 
 from raftstate.entries.http_validation import METHODS, warn_about_duplicate_methods
@@ -33,10 +30,6 @@ class PermissionSchema(Schema, frozen=True):
     http: HTTPMatch | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
-        return NO_LEVEL if self.jwt is None else RequiredLevel(1, "JWT")
-
     def input_problems(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
         if self.http is None or self.http == HTTPMatch():
@@ -54,7 +47,6 @@ class SourceSchema(NamespacedSchema, frozen=True):
     Consul also returns ``Precedence`` and the legacy fields. Of these, Lictor reads only ``LegacyMeta``.
     """
 
-    field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1, "ports": 3}
     name: str = ""
     action: str = ""
     permissions: tuple[PermissionSchema, ...] | None = None
@@ -73,10 +65,6 @@ class SourceSchema(NamespacedSchema, frozen=True):
     """A Lictor extension: the named ports that the intention applies to."""
 
     unsupported_fields = {"SamenessGroup": (NO_SAMENESS_GROUPS, ())}
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``Peer`` requires. An older server would apply it to the local service."""
-        return RequiredLevel(2, "Peer") if self.peer else NO_LEVEL
 
     def input_problems(self) -> Problems:
         if not self.name:
@@ -99,10 +87,8 @@ class IntentionsEntry(Entry, frozen=True):
     hash: int = 0
 
     def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
-        if self.jwt is None:
-            return NO_LEVEL
-        return RequiredLevel(1, "JWT") if self.sources else RequiredLevel(10, "JWT without Sources")
+        """Return the feature level that ``JWT`` without sources requires."""
+        return RequiredLevel(10, "JWT without Sources") if self.jwt is not None and not self.sources else NO_LEVEL
 
     def input_problems(self) -> Problems:
         if not self.sources and self.jwt is None:

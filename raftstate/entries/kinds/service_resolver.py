@@ -53,10 +53,6 @@ class Redirect(NamespacedSchema, frozen=True):
             if problem := cluster_name_problem(name):
                 yield field, problem
 
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that a peer as the target requires."""
-        return RequiredLevel(2, "Peer") if self.peer else NO_LEVEL
-
 
 class Failover(NamespacedSchema, frozen=True):
     """One value of a resolver's ``Failover`` map."""

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import ClassVar
-
 import msgspec
 
 from raftstate.entries.http_validation import TOKEN
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema, count_problems, duplicate_indexes
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import HeaderChange
 
 NAME_CHARS_MAX = 256
@@ -61,8 +57,6 @@ class SplitterEntry(Entry, frozen=True):
     splits: tuple[SplitSchema, ...] = ()
     sticky: StickySchema | None = None
 
-    field_levels: ClassVar[Mapping[str, int]] = {"sticky": 5}
-
     def problems(self) -> Problems:
         yield from count_problems(self.splits, "Splits")
         if not self.splits:
@@ -74,11 +68,6 @@ class SplitterEntry(Entry, frozen=True):
         keys = (number if split.has_headers else split.destination for number, split in enumerate(self.splits))
         for number in duplicate_indexes(keys):
             yield f"Splits[{number}]", "an earlier split has the same service and subset: add up their weights"
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the entry needs. Servers at level 1 reject any repeated destination."""
-        repeats = len({split.destination for split in self.splits}) < len(self.splits)
-        return RequiredLevel(2, "a repeated destination in Splits") if repeats else NO_LEVEL
 
 
 SERVICE_SPLITTER = Kind(

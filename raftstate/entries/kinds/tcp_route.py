@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.http_route import BackendSchema, Parent
@@ -16,7 +16,6 @@ class TcpService(BackendSchema, frozen=True):
     tls: dict[str, Any] | None = None
     limits: dict[str, Any] | None = None
 
-    field_levels: ClassVar[Mapping[str, int]] = {"limits": 4}
     unsupported_fields = {
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ())
     }

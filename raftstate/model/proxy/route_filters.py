@@ -5,16 +5,11 @@ Source: the HTTPRoute of Kubernetes' Gateway API.
 
 from __future__ import annotations
 
-from typing import ClassVar
-
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.wire import Wire
 
 
 class PathModifier(Wire, frozen=True, omit_defaults=True):
     """The new path of a rewrite or redirect. Exactly one of the replacements is set."""
-
-    since_level: ClassVar[int] = 2
 
     type: str = ""
     """Names the replacement that is set; optional."""
@@ -31,12 +26,6 @@ class Cors(Wire, frozen=True, omit_defaults=True):
     expose_headers: tuple[str, ...] = ()
     allow_credentials: bool = False
     max_age: int = 5
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that the schemes of the origins require."""
-        if all(origin.lower().startswith(("*", "http://", "https://")) for origin in self.allow_origins):
-            return NO_LEVEL
-        return RequiredLevel(3, "a CORS origin with a scheme other than http or https")
 
 
 class RouteMirror(Wire, frozen=True):

@@ -55,7 +55,7 @@ class ProxySettings(msgspec.Struct, frozen=True):
     handshake_timeout_ms: Annotated[float, Declared(closes=INBOUND)] = 0.0
     peer_timeout_ms: Annotated[float, Declared()] = 0.0
     balance_inbound_connections: Annotated[str, Declared("BalanceInboundConnections", INBOUND)] = ""
-    caller_address: Annotated[str, Declared("CallerAddress", level=4, problem=caller_address_problem)] = ""
+    caller_address: Annotated[str, Declared("CallerAddress", problem=caller_address_problem)] = ""
     envoy_listener_tracing_json: Annotated[str, Declared(closes=HTTP)] = ""
     envoy_local_cluster_json: Annotated[str, Declared()] = ""
     envoy_metric_names: Annotated[str, Declared(problem=_metric_names_problem)] = ""

@@ -20,7 +20,7 @@ RESTART_CHECK = "lictor:restart"
 RESTART_GRACE_S = 60
 """How long that server counts as alive without heartbeats."""
 IMPORTED_ID_HEADER = "X-Lictor-Imported-Id"
-"""The ID that a new prepared query or ACL object has in Consul. Agents of 0.6.0 and older ignore it."""
+"""The ID that a new prepared query or ACL object has in Consul."""
 MIRROR_HEADER = "X-Lictor-Mirror"
 """Marks the mirror's requests, which are about Lictor's copy of Consul's settings."""
 

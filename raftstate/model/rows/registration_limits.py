@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
+from collections.abc import Iterable, Iterator
 
 TAGS_MAX = 4096
 """Each tag is indexed while a registration is applied."""
 TAGS_BYTES_MAX = 256 * 1024
 """The size of all tags of an instance. It covers whatever the older limits allowed."""
 RELAXED_LEVEL = 5
-"""Below this level, every service needs a mesh name, and tags have the limits of release 0.6.0."""
+"""Below this level, every service needs a mesh name, and tags have the lower limits that follow."""
 OLDER_TAGS_MAX = 256
 OLDER_TAG_CHARS_MAX = 255
 _MESH_NAME = re.compile("[^:/]*")
@@ -31,16 +29,3 @@ def mesh_names(names: Iterable[str]) -> Iterator[str]:
 def on_one_line(text: str) -> str:
     """Return a text with spaces in place of its tabs and line breaks."""
     return text.replace("\t", " ").replace("\r", " ").replace("\n", " ")
-
-
-def level_for(name: str, tags: Sequence[str]) -> RequiredLevel:
-    """Return the feature level that a registration needs."""
-    if not is_mesh_name(name):
-        return RequiredLevel(RELAXED_LEVEL, "a service name with ':' or '/'")
-    if len(tags) > OLDER_TAGS_MAX:
-        return RequiredLevel(RELAXED_LEVEL, f"a service with more than {OLDER_TAGS_MAX} tags")
-    if any(len(tag) > OLDER_TAG_CHARS_MAX or tag != on_one_line(tag) for tag in tags):
-        return RequiredLevel(
-            RELAXED_LEVEL, f"a tag with a line break, a tab or over {OLDER_TAG_CHARS_MAX} characters"
-        )
-    return NO_LEVEL

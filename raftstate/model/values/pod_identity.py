@@ -1,7 +1,7 @@
 """The mesh identities of Kubernetes service accounts, and the mesh names of Services.
 
 Kubernetes' names have no underscores, so that character separates their parts. The namespace of a SPIFFE ID is not
-used, because sidecars of 0.5.0 ignore it.
+used, because stored intentions and issued certificates have these names.
 """
 
 from __future__ import annotations

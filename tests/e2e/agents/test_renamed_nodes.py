@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from node.agent.agent import LocalAgent
+from node.agent.servers.backend import RpcBackend
 from node.agent.servers.node import ClientNode
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.config.state_ownership import open_data_dir
 from node.errors import Refused
-from node.server.backend.feature_level import FeatureLevel
 from node.server.node import ServerNode
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
@@ -88,18 +88,18 @@ async def test_a_renamed_client_keeps_its_services_and_locks(tmp_path: Path) -> 
         await server.stop()
 
 
-async def test_a_client_keeps_its_old_name_until_the_servers_support_renaming(
+async def test_a_client_keeps_its_old_name_until_the_servers_accept_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    older = True
-    reach = FeatureLevel.reach
+    is_refused = True
+    apply = RpcBackend.apply
 
-    async def reach_later(level: FeatureLevel, params: dict[str, Any]) -> None:
-        if older:
-            raise Refused("server-2 runs an older release")
-        await reach(level, params)
+    async def rename_later(backend: RpcBackend, command: c.Command, **options: Any) -> Any:
+        if is_refused and isinstance(command, c.RenameNode):
+            raise Refused("Permission denied", http_status=403)
+        return await apply(backend, command, **options)
 
-    monkeypatch.setattr(FeatureLevel, "reach", reach_later)
+    monkeypatch.setattr(RpcBackend, "apply", rename_later)
     config = make_config(tmp_path, 1, 1)
     server = (await start(config, "server-1")).servers["server-1"]
     nodes, services = (getattr(server.nodes.store, name) for name in ("nodes", "services"))
@@ -114,7 +114,7 @@ async def test_a_client_keeps_its_old_name_until_the_servers_support_renaming(
             await agent.registrations.register_service(ServiceDefinition(name="api", port=81))
             await eventually(lambda: {("client-1", "web"), ("client-1", "api")} <= services.rows.keys())
             assert "app" not in nodes.rows
-            older = False
+            is_refused = False
             await eventually(lambda: {("app", "web"), ("app", "api")} == services.rows.keys())
             assert "client-1" not in nodes.rows
         await client.stop()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from node.processes.sidecar.startup import RetryingApi
-from tests.support.nodes.released import V0_6, command, released
+from tests.support.nodes.released import command
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
@@ -143,49 +143,6 @@ def test_a_sidecar_and_its_workers_log_json(server: SetUpHost) -> None:
         finally:
             process.terminate()
     assert all("@message" in json.loads(line) for line in file.read_text().splitlines())
-
-
-@pytest.fixture(scope="module")
-def old_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SetUpHost]:
-    """A server that 0.6.0 has set up. It now allows by default, and has been upgraded."""
-    with set_up_hosts(tmp_path_factory.mktemp("old"), "server") as (server,):
-        current = server.program
-        server.program = command(released(V0_6), "-m", "cli")
-        server.set_up_server(f"-recovery-file {server.home}/recovery.key")
-        server.stop()
-        server.shell("""sed -i '/^.cluster/a default_intention_policy = "allow"' lictor/cluster.toml""")
-        server.program = current
-        server.shell("lictor setup server; lictor join-token create -name all >join.token")
-        yield server
-
-
-@pytest.mark.parametrize("way", ["handwritten", "setup", "token", "consul", "kubernetes"])
-def test_an_upgrade_and_its_rollback_keep_the_settings(old_server: SetUpHost, way: str, tmp_path: Path) -> None:
-    old = released(V0_6)
-    token = old_server.home / "join.token"
-    with set_up_hosts(tmp_path, way) as (host,):
-        if way == "setup":
-            host.program = command(old, "-m", "cli")
-            host.join(token)
-            host.stop()
-        if way == "handwritten":
-            write_by_hand(old_server, host)
-        own = f"agent {host.flags} -data-dir {host.directory}"
-        arguments = {
-            "token": f"{own} -token-file {token}",
-            "consul": f'{own} -bind 127.0.0.1 -hcl join_token_file="{token}" -hcl acl{{enabled=true}}',
-            "kubernetes": f"kubernetes agent -cluster k -data-dir {host.directory} -token-file {token}",
-        }.get(way, f"agent -config {host.directory}/cluster.toml -node {way}")
-        seen = []
-        for tree in (old, ROOT, old):
-            with agent(old_server, host, tree, arguments.split()) as api:
-                assert api.put("/v1/kv/key", b"").json()
-                seen.append({key: value for key, value in effective(api).items() if "Version" not in key})
-            if way == "token":  # 0.6.0 takes ports only at the join
-                arguments = arguments.replace(host.flags, f"-node {way}")
-    before, upgraded, rolled_back = seen
-    assert before[POLICY] == ("deny" if way == "handwritten" else "allow")
-    assert {key: upgraded[key] for key in before} == before == rolled_back
 
 
 def write_by_hand(server: SetUpHost, host: SetUpHost) -> None:

@@ -7,10 +7,7 @@ from pathlib import Path
 import pytest
 
 from node.api.client.client import ApiClient
-from tests.support.nodes.dev_agent import LICTOR
-from tests.support.nodes.released import V0_9, command, released
 from tests.support.nodes.set_up_hosts import set_up_hosts
-from tests.support.outages.site import AGENT, Site, agent_restart, restore
 from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
@@ -18,15 +15,6 @@ pytestmark = pytest.mark.slow
 
 def findings(api: ApiClient) -> list[tuple[str, str]]:
     return [(row["Code"], row.get("Node", "")) for row in api.get("/v1/mesh/status").json()["Troubles"]]
-
-
-def test_an_older_agent_that_waits_for_a_lost_index_is_reported_until_it_restarts(tmp_path: Path) -> None:
-    with Site(tmp_path / "site", LICTOR, servers=1) as site:
-        site.up(command(released(V0_9), "-m", "cli"))
-        restore(site)
-        wait_until(lambda: ("agent-stuck", AGENT) in findings(site.server))
-        agent_restart(site)
-        wait_until(lambda: ("agent-stuck", AGENT) not in findings(site.server))
 
 
 def test_missing_backups_are_reported_until_one_is_back(tmp_path: Path) -> None:

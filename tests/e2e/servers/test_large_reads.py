@@ -65,7 +65,7 @@ async def test_an_agent_downloads_no_changes_for_nobody_and_keeps_its_rows_for_a
         assert (await read(agent, token, mode="stale"))[0] == KEYS[1:]
 
 
-async def test_an_older_agent_gets_whole_results(tmp_path: Path) -> None:
+async def test_a_caller_that_accepts_no_pages_gets_whole_results(tmp_path: Path) -> None:
     async with cluster(tmp_path) as (server, agent):
         request = wire.encode(["kv.list", TREE, "default", 0, 0.0, 0, False, await token_for(server, PARTIAL)])
         connection = await agent.member.backend.link.connection(PATIENCE_S)

@@ -27,8 +27,6 @@ from raftstate.state.commands import (
     RetireCARoot,
     Revoke,
 )
-from raftstate.state.levels import level_of
-from raftstate.state.request_ids import DIGEST_LEVEL
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.cluster_steps import backends, register
 from tests.support.ports import free_ports
@@ -143,8 +141,6 @@ async def test_the_root_is_created_once_encrypted_and_rotated_without_a_gap(tmp_
         client = running.clients["client-1"].backend
         domain = await trust_domain(client)
         (old,) = (await client.query("connect.roots")).value["Roots"]
-        stores = [server.replica.machine.store for server in running.servers.values()]
-        await eventually(lambda: min(map(level_of, stores)) >= DIGEST_LEVEL)
         new = await client.operator("ca.rotate", {"request_id": "first-rotation"})
         retried = await client.operator("ca.rotate", {"request_id": "first-rotation"})
         assert retried["ID"] == new["ID"]

@@ -21,7 +21,7 @@ import pytest_asyncio
 from cli.main import main
 from tests.support.nodes.federation import Datacenter, Federation
 from tests.support.nodes.in_process import whole_node
-from tests.support.nodes.released import V0_4, Agent, agents, released
+from tests.support.nodes.released import agents
 from tests.support.telemetry.audited_cluster import LOG, SECRET, SERVERS, World, until
 from tests.support.trust.provider import Signer
 
@@ -406,36 +406,3 @@ async def test_an_edited_record_fails_verify(world: World) -> None:
     assert code == 1
     assert "was edited" in output
     assert "on server-2 differs from that on server-1 and server-3" in output
-
-
-async def test_beside_a_server_and_an_agent_of_the_last_release(tmp_path: Path) -> None:
-    async with aiohttp.ClientSession() as session:
-        fed = Federation(tmp_path, session)
-        mixed = fed.add("dc1", servers=2, clients=1, settings=SETTINGS)
-        older = mixed.config.path.with_name("older.toml")
-        older.write_text(mixed.config.path.read_text().replace("[audit_log]\nenabled = true", ""))
-        with agents() as processes:
-            try:
-                processes |= {name: Agent(released(V0_4), older, name) for name in ("server-2", "client-1")}
-                node = whole_node(mixed.config, "server-1")
-                mixed.nodes["server-1"] = node
-                await node.start()
-                for name in mixed.config.nodes:  # the same write, retried through each node
-                    await until(partial(mixed.put, "/v1/kv/a", b"1", node=name, request_id="request-1"))
-
-                async def listing() -> Any:
-                    result = await mixed.get(f"{LOG}?object=key/a")
-                    return result["Records"] and result
-
-                result = await until(listing)
-                assert [record["Actor"] for record in result["Records"]] == [{"Origin": "unknown"}]
-                assert [(row["Enabled"], row["Unreachable"]) for row in result["Servers"]] == [
-                    (True, ""),
-                    (False, ""),
-                ]
-                assert (await mixed.get(f"{LOG}/verify"))["Verified"]
-                assert "audit-log-off" in [item["Code"] for item in (await mixed.get("/v1/mesh/status"))["Troubles"]]
-                code, output = await lictor(mixed, "audit-log", "list")
-                assert (code, "upgrade it first" in output) == (1, True), output
-            finally:
-                await fed.close()

@@ -1,4 +1,4 @@
-"""``lictor secure`` in a cluster that 0.4.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
+"""``lictor secure`` in a cluster that 0.13.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from raftstate.state.machine import StateMachine
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import Writer, running
-from tests.support.nodes.released import V0_4, command, released
+from tests.support.nodes.released import V0_13, command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.shared_secret import CURRENT, KEYS, holds
@@ -204,8 +204,8 @@ def notes(hosts: Hosts) -> str:
     return " ".join(hosts.api("s1").get("/v1/mesh/status").json()["Notes"])
 
 
-def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    old, recovery = command(released(V0_4), "-m", "cli"), tmp_path / "recovery.key"
+def test_a_released_cluster_is_secured_under_load(tmp_path: Path) -> None:
+    old, recovery = command(released(V0_13), "-m", "cli"), tmp_path / "recovery.key"
     before, after = tmp_path / "before.snap", tmp_path / "after.snap"
     with ExitStack() as stack:
         hosts = Hosts(tmp_path, stack)
@@ -219,14 +219,7 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
         secure = ["secure", "-recovery-file", str(recovery), *hosts.flags("s1")]
 
         with calling(upstream) as calls, Writer(hosts.api(), "load") as writer:
-            assert main(["snapshot", "agent", "-interval", "0", "-local-path", str(tmp_path), *hosts.flags()]) == 0
-            assert "will not show this backup" not in capsys.readouterr().err
-            assert main(secure) == 1
-            assert "upgrade" in capsys.readouterr().err
-            hosts.restart("s1", signal.SIGTERM)
-            assert main(secure) == 1, "two servers still run 0.4.0"
-            assert "upgrade" in capsys.readouterr().err.lower()
-            for node in SERVERS[1:]:  # the client agent and the sidecars stay at 0.4.0
+            for node in SERVERS:  # the client agent and the sidecars stay at the previous release
                 hosts.restart(node, signal.SIGTERM)
             assert main([*secure, "-dry-run"]) == 0
             assert "lictor secure" in notes(hosts)

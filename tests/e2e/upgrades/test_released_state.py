@@ -13,10 +13,6 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-import pytest
-
-from node.errors import Unsupported
-from node.server.membership.startup import RaftStartup
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.promises import eventually
@@ -34,18 +30,8 @@ def unpack(directory: Path) -> tuple[Cluster, dict[str, Any]]:
     return Cluster(config), json.loads((config.data_dir / "facts.json").read_text())
 
 
-async def test_state_of_version_0_1_0_loads_completely_and_the_cluster_gets_an_id(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_state_of_version_0_1_0_loads_completely_and_the_cluster_gets_an_id(tmp_path: Path) -> None:
     running, facts = unpack(tmp_path)
-    answer, upgraded = RaftStartup.bootstrap_status, False
-
-    async def answer_by_version(startup: RaftStartup, params: dict[str, Any]) -> Any:
-        if not upgraded:
-            raise Unsupported("unknown operator verb 'raft.standing'")
-        return await answer(startup, params)
-
-    monkeypatch.setattr(RaftStartup, "bootstrap_status", answer_by_version)
     try:
         await asyncio.gather(*(running.start_server(f"server-{number}") for number in (1, 2, 3)))
         leader = await running.leader()
@@ -61,8 +47,6 @@ async def test_state_of_version_0_1_0_loads_completely_and_the_cluster_gets_an_i
         addresses = {server.name: server.rpc_endpoint for server in running.config.servers()}
         await eventually(lambda: {one.id: one.address for one in leader.replica.members()} == addresses)
 
-        assert leader.replica.cluster_id == "", "a server of version 0.1.0 would lose the id"
-        upgraded = True
         servers = running.servers.values()
         await eventually(lambda: len({server.replica.cluster_id for server in servers} - {""}) == 1)
     finally:

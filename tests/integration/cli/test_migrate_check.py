@@ -40,7 +40,6 @@ def lictor(tmp_path: Path) -> Iterator[Lictor]:
     with AgentProcess(tmp_path / "log", "-dev", f"-config-file={tmp_path}/agent.json"):
         api = ApiClient(f"127.0.0.1:{config['ports']['http']}", PATIENCE_S, ROOT)
         wait_for(lambda: "" if read_roots(api) and api.get("/v1/acl/token/self") else "starting", PATIENCE_S)
-        wait_for(lambda: "" if Lictor(api).status().can_delegate else "no feature level", PATIENCE_S)
         yield Lictor(api)
 
 

@@ -31,6 +31,7 @@ from node.server.backend.admission import require_within_limits
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.token_secrets import TokenSecrets
 from node.server.duties.external_checks import ExternalChecks
+from node.server.migration.scratch import unreplicated_status
 from node.server.traffic.canary.leader import CanaryLeader
 from node.server.traffic.mesh_traffic import MeshTraffic
 from raftstate.model.levels import LEVEL
@@ -227,7 +228,7 @@ class LocalBackend:
         if rpc_name == rpcs.RaiseFeatureLevel.spec.name:
             return LEVEL
         if rpc_name == GetReplicationStatus.spec.name:
-            return None
+            return unreplicated_status("dc1")
         if rpc_name == "status.peers":
             return [self._address]
         raise Refused(

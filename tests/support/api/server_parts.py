@@ -33,7 +33,7 @@ def actors() -> Actors:
 def server_writes(replica: Any, route: Any, access: Any = None) -> ServerWrites:
     """Return the writes of a primary at the current feature level. Private keys are not sealed."""
     level: Any = SimpleNamespace(
-        current=LEVEL, missing_level=lambda command: None, has_reached=lambda level: True, is_raise_due=False
+        current=LEVEL, missing_level=lambda command: None, is_at_own_level=True, is_raise_due=False
     )
     keys: Any = SimpleNamespace(admit=unchanged)
     admission = Admission(lambda: replica.machine.store, keys)

@@ -16,6 +16,7 @@ from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import NamespacedSchema, Problems
 from raftstate.model import levels
+from raftstate.model.levels import LEVEL
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state import envelope, families
@@ -90,7 +91,7 @@ class Peer(Wire, frozen=True):
 class SetPeer(c.Command, frozen=True):
     """Write a peer. Value: whether it was written."""
 
-    since_level: ClassVar[int] = 1
+    since_level: ClassVar[int] = LEVEL
     peer: Peer
     cas_index: int | None = None
 
@@ -98,14 +99,14 @@ class SetPeer(c.Command, frozen=True):
 class DeletePeer(c.Command, frozen=True):
     """Delete a peer. Value: whether it existed."""
 
-    since_level: ClassVar[int] = 1
+    since_level: ClassVar[int] = LEVEL
     name: str
 
 
 class Peers(Table[str, Peer]):
     """Peers by name."""
 
-    name, row_type, keyed_by, since_level = "peers", Peer, "name", 1
+    name, row_type, keyed_by, since_level = "peers", Peer, "name", LEVEL
 
 
 def _set(step: Step, command: SetPeer) -> bool:

@@ -51,11 +51,6 @@ def test_errors_without_a_code_are_recognized(status: int, text: str, code: str)
     assert reason_code(None, status, text) == code
 
 
-def test_an_older_servers_unknown_rpc_has_its_own_type() -> None:
-    assert type(errors.from_wire("bad-request", "there is no query 'link.trust'", "", 400)) is errors.Unsupported
-    assert type(errors.from_wire("bad-request", "malformed QueryRequest", "", 400)) is errors.BadRequest
-
-
 def test_the_manual_lists_every_code() -> None:
     manual = (Path(__file__).parents[3] / "docs/reference/http-api.md").read_text()
     codes = [

@@ -19,7 +19,7 @@ from node.backend.acl.tokens import Principal
 from node.backend.protocol.levels import needed_by_encoded
 from node.errors import Refused
 from raftstate.acl import DENY, WRITE, compile_rules, parse_rules
-from raftstate.model.levels import RequiredLevel
+from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.state import commands as c
 from raftstate.state.families import BadQuery, run_query
 from tests.property import test_state_laws as laws
@@ -47,7 +47,7 @@ def test_a_new_table_is_validated() -> None:
     assert log.refused(SetPeer(Peer("")))[0] == "invalid"
     assert log.do(SetPeer(Peer("eu", "10.0.0.1"), cas_index=7)) is False
     assert log.do(SetPeer(Peer("eu", "10.0.0.1"), cas_index=0)) is True
-    assert needed_by_encoded(msgspec.msgpack.encode(DeletePeer("eu"))) == RequiredLevel(1, "DeletePeer")
+    assert needed_by_encoded(msgspec.msgpack.encode(DeletePeer("eu"))) == RequiredLevel(LEVEL, "DeletePeer")
 
 
 async def test_a_new_table_is_protected_by_acls_and_shown() -> None:

@@ -87,7 +87,7 @@ def _incomplete(lictor: Lictor, peers: list[Peer]) -> str:
     for peer in peers:
         if peer.node not in nodes or nodes[peer.node].status_of(SERF_HEALTH) != PASSING:
             return f"{peer.node} has not joined"
-    return "" if lictor.status().can_delegate else "the servers have not agreed on their feature level"
+    return ""
 
 
 def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:

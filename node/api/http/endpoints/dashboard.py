@@ -15,7 +15,7 @@ from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import GetBreakdown, GetHistory
 from node.backend.selection.gateways import certificate_statuses_of, entries_of
-from node.errors import NoLeader, Refused, Unsupported
+from node.errors import NoLeader, Refused
 from node.observability.diagnosis.collector import RESTRICTED
 from node.observability.diagnosis.collector.mesh import collect_mesh
 from node.observability.diagnosis.gateway_view import GatewayViews
@@ -32,8 +32,6 @@ from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
 from raftstate.model.values.clusters import split_qualified_name
 
 EXTERNAL = "external"
-_UNKNOWN_RPC = (Unsupported, Refused)
-"""What an older server returns for an unknown RPC: Unsupported if ACLs are disabled, and Refused otherwise."""
 
 
 async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -41,7 +39,7 @@ async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     rpc = GetHistory(path_part(request, "service", "service name"))
     try:
         return json_response(await call_operator(ctx.unfiltered, rpc))
-    except _UNKNOWN_RPC:
+    except Refused:  # by another datacenter
         return json_response(ServiceHistory())
 
 
@@ -50,10 +48,7 @@ async def breakdown(ctx: Context, request: web.Request) -> web.StreamResponse:
     rpc = GetBreakdown(path_part(request, "service", "service name"))
     if not _may_read_service(ctx, rpc.service):
         raise HttpError(403, "Permission denied: the token lacks service:read")
-    try:
-        whole = msgspec.convert(await call_operator(ctx.unfiltered, rpc), ServiceBreakdown)
-    except Unsupported:
-        raise HttpError(400, "the server runs a release before 0.7.0, which has no breakdown: upgrade it") from None
+    whole = msgspec.convert(await call_operator(ctx.unfiltered, rpc), ServiceBreakdown)
     visible = msgspec.structs.replace(
         whole,
         instances=tuple(row for row in whole.instances if ctx.may_read("node", node_in(row.name))),

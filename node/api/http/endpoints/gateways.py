@@ -8,17 +8,15 @@ from aiohttp import web
 
 from node.api.http.endpoints.central_config import merged_tables
 from node.api.http.endpoints.health import instances_response
-from node.api.http.reads.reading import ReadResult, query_response, read
+from node.api.http.reads.reading import query_response, read
 from node.api.http.requests.context import FILTER, Context, Routes, requires_read
 from node.api.http.responses.catalog import HealthRow
-from node.backend.selection.gateways import certificate_statuses_of, entries_of, gateways_to, wildcard_destinations
-from node.errors import NodeError, Unsupported
+from node.backend.selection.gateways import certificate_statuses_of, entries_of
+from node.errors import NodeError
 from raftstate.entries.certificate_status import status_field
-from raftstate.entries.gateway_status import KINDS_WITH_STATUS, external_rows, ingress_rows, status
+from raftstate.entries.gateway_status import KINDS_WITH_STATUS, status
 from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
-from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.model.proxy.external import GatewayLink
 
 routes = Routes("gateways", read=FILTER)
 
@@ -105,10 +103,7 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
 async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services that a gateway routes to."""
     name = request.match_info["gateway"]
-    try:
-        result = await read(ctx, request, "gateway.backends", {"gateway": name}, rows=False)
-    except Unsupported:
-        result = await _backends_from_older_servers(ctx, request, name)
+    result = await read(ctx, request, "gateway.backends", {"gateway": name}, rows=False)
     return query_response(result, list(result.raw) or None)  # as in Consul
 
 
@@ -118,32 +113,5 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     params = {"service": request.match_info["service"]}
     if request.query.get("peer"):  # peers export no gateways
         return query_response(await read(ctx, request, "health.connect", params), [])
-    try:
-        result = await read(ctx, request, "health.ingress", params, depends_on=merged_tables(request))
-    except Unsupported:
-        result = await _ingress_from_older_servers(ctx, request, params["service"])
+    result = await read(ctx, request, "health.ingress", params, depends_on=merged_tables(request))
     return await instances_response(ctx, request, result)
-
-
-async def _backends_from_older_servers(ctx: Context, request: web.Request, gateway: str) -> ReadResult:
-    """For servers up to 0.9.0. The index covers only the entries."""
-    result = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
-    entries = await entries_of(ctx.unfiltered)
-    if (TERMINATING_GATEWAY.name, gateway) in entries:
-        links = await ctx.unfiltered.query("gateway.services", {"gateway": gateway})
-        rows = external_rows(gateway, links.decode(list[GatewayLink]))
-    else:
-        routed_to = await wildcard_destinations(ctx.unfiltered, ctx.datacenter, gateway, entries)
-        rows = ingress_rows(gateway, entries, routed_to)
-    result.raw = [row for row in rows if ctx.may_read("service", row["Service"]["Name"])]
-    return result
-
-
-async def _ingress_from_older_servers(ctx: Context, request: web.Request, service: str) -> ReadResult:
-    """For servers up to 0.9.0. The index covers only the service's proxies."""
-    result = await read(ctx, request, "health.connect", {"service": service})
-    entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
-    gateways = await gateways_to(ctx.unfiltered, ctx.datacenter, service, entries)
-    result.raw = (await ctx.backend.query("health.services", {"services": list(gateways)})).raw
-    result.query = None
-    return result

@@ -8,7 +8,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from node import errors
 from node.api.http.reads.reading import ReadResult, query_response, read, rows_response
 from node.api.http.requests.context import COMMAND, FILTER, Context, Routes, by_path
 from node.api.http.requests.errors import BadRequest, HttpError
@@ -101,10 +100,7 @@ def source_of(reference: str, what: str) -> str:
 async def peer_intentions(ctx: Context, service: str, instance: str, *, unexported: bool = False) -> list[Intention]:
     """Return the intentions from the peers to which a service is exported; with ``unexported``, from all peers."""
     params = {"name": service, "instance": instance, "unexported": unexported}
-    try:
-        return (await ctx.backend.query("intentions.peers", params, mode="stale")).decode(list[Intention])
-    except errors.BadRequest:
-        return []  # older servers have no peers
+    return (await ctx.backend.query("intentions.peers", params, mode="stale")).decode(list[Intention])
 
 
 async def with_identities(ctx: Context, row: AnyIntention) -> AnyIntention:

@@ -107,7 +107,7 @@ async def _proxy_log(
     if not readable():
         raise NotFound(
             f"the agent on {ctx.agent.options.node} has no log of a sidecar or gateway {name[:80]!r}. Run this on "
-            "its host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send none"
+            "its host (see lictor sidecars), with a token that can read it. Envoy sends none"
         )
     records = logs.records(readable(), level)
     after = logs.last_number

@@ -77,11 +77,7 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.name:
         limits = body.node_prefix, body.services, body.max_uses
         rpc = StoreJoinToken(body.name, body.role, ttl_s, *limits, request_id(request) or "", body.ephemeral)
-        token = await call_operator(ctx.backend, rpc)
-        if body.ephemeral and not token.get("Ephemeral"):  # a leader of 0.7.0 ignores it
-            await call_operator(ctx.backend, RevokeJoinToken(body.name))
-            raise BadRequest("Ephemeral needs release 0.8.0 on all servers: finish the upgrade first")
-        return json_response(token)
+        return json_response(await call_operator(ctx.backend, rpc))
     if body.node_prefix or body.services or body.max_uses or body.ephemeral:
         raise BadRequest("NodePrefix, Services, MaxUses and Ephemeral need a Name, because they need a stored token")
     return json_response(await call_operator(ctx.backend, CreateJoinToken(body.role, ttl_s)))

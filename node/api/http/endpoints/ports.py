@@ -58,4 +58,4 @@ async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str
     try:
         return msgspec.convert(await call_operator(ctx.backend, Probe(to_msgpack(request))), AgentProbeReply)
     except NodeError:
-        return AgentProbeReply()  # the server runs an older release, or has just gone down
+        return AgentProbeReply()  # the server has just gone down

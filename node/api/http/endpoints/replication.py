@@ -40,7 +40,7 @@ async def acl_status(ctx: Context, request: web.Request) -> web.StreamResponse:
     if ctx.access is None:
         raise HttpError(401, DISABLED)
     status = await rpcs.replication_status(ctx.unfiltered)
-    if status is None or status["State"] == rpcs.PRIMARY:
+    if status["State"] == rpcs.PRIMARY:
         return json_response(Replication())
     index = status["ReplicatedIndex"]
     return json_response(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from aiohttp import web
 
 from node.api.http.requests.context import ACL_WRITE, AGENT_READ, Context, Routes
@@ -13,7 +11,6 @@ from node.api.http.writes.writing import body_as, write
 from node.config.declarations import SETTINGS
 from node.config.explain import EffectiveSetting, NodeSettings, explain
 from node.config.shared import checked_change
-from node.errors import Unsupported
 from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.model.wire import Wire
 from raftstate.state.commands import SetClusterSetting
@@ -45,9 +42,7 @@ async def effective_settings(ctx: Context, request: web.Request) -> web.StreamRe
 async def set_setting(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Change a setting on all nodes that have no value of their own for it."""
     body = await body_as(ctx, request, NewSetting)
-    stored = ClusterSettings()
-    with suppress(Unsupported):  # the write names the servers to upgrade
-        stored = (await ctx.backend.query("settings.get", {})).decode(ClusterSettings)
+    stored = (await ctx.backend.query("settings.get", {})).decode(ClusterSettings)
     running, _, _ = _settings(ctx)
     row = checked_change(body.name, body.value, running, stored)
     changed = await write(ctx, request, SetClusterSetting(row))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, TypeVar, cast, get_origin
 
 import msgspec
@@ -26,7 +25,7 @@ from node.backend.selection.locality import Location, distance
 from node.backend.selection.prepared_queries import location_near
 from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_result
 from node.backend.state_reads.lock_reads import shows_lock
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError, Refused
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import BadFilter, may_select_in_list
 from raftstate.state.dependencies import DEPENDS_ON
@@ -85,8 +84,7 @@ async def read(
     handler runs again when there may be a new result.
     """
     if depends_on and not request.query.get("peer"):
-        with suppress(Unsupported):  # servers up to 0.9.0 watch only the query itself
-            return await read(ctx, request, name, {**(params or {}), DEPENDS_ON: list(depends_on)}, rows=rows)
+        return await read(ctx, request, name, {**(params or {}), DEPENDS_ON: list(depends_on)}, rows=rows)
     options = read_options(request.query, request.headers)
     source = source_of(ctx, request, name, params or {}, prefers_view=options.cached and rows)
     plan = plan_read(source, options, request)

@@ -37,8 +37,9 @@ async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> 
     """Run ``read`` with the request's token in each other datacenter that has the same primary. Raises NodeError."""
     shared = SharedResults[T]()
     names = [name for name in await datacenters(ctx.home.unfiltered, ctx.home.datacenter) if name != ctx.datacenter]
-    if not names or (own := await replication_status(ctx.unfiltered)) is None:
+    if not names:
         return shared
+    own = await replication_status(ctx.unfiltered)
     primary = own["PrimaryDatacenter"]
 
     async def read_one(name: str) -> None:
@@ -46,7 +47,7 @@ async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> 
             async with asyncio.timeout(TIMEOUT_S):
                 other = await _context(ctx.home, name)
                 status = await replication_status(other.unfiltered)
-                if status is not None and status["PrimaryDatacenter"] == primary:
+                if status["PrimaryDatacenter"] == primary:
                     shared.results[name] = await read(other if other.is_remote else await _for_caller(other))
         except (NodeError, TimeoutError) as error:
             shared.unchecked[name] = str(error) or f"no response within {TIMEOUT_S:.0f} s"

@@ -90,7 +90,7 @@ class LocalViewSource(Source):
 
 
 class FollowedSource(Source):
-    """Serves ``?cached`` with stale reads, for a query that older servers reject or whose index outruns its rows."""
+    """Serves ``?cached`` with stale reads, for a query whose index outruns its rows."""
 
     has_cache = True
 

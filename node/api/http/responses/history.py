@@ -48,7 +48,7 @@ class HistoryEntry(Wire, frozen=True):
     can_undo: bool
     """Whether it has old values to restore. A later change may still prevent that."""
     id: str = ""
-    """Unlike the index, it is valid only in this cluster. Empty if the server runs 0.8.0."""
+    """Unlike the index, it is valid only in this cluster."""
     has_others: bool = False
     """Whether it has also changed objects that do not match the filters."""
     lost: Obstacle | None = None

@@ -167,7 +167,7 @@ class MeshStatus(TypedDict):
     ProbedServers: NotRequired[list[ProbedServer]]
     """Only without a leader: how each server responds to this agent."""
     CertificateRenewal: NotRequired[Renewal]
-    """Blank while this agent has a leader. Agents up to 0.8.0 omit it."""
+    """Blank while this agent has a leader."""
     UnverifiedCalls: list[str]
     Restricted: bool
     """Whether some checks were skipped because the token may not read their data."""

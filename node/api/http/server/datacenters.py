@@ -18,7 +18,7 @@ from node.api.http.server.consul_fallback import forward
 from node.backend.acl.access_control import AccessControl
 from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.acl.tokens import TokenResolver
-from node.errors import NodeError, NoPath, Refused, Unsupported
+from node.errors import NodeError, NoPath, Refused
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.rows.link import Link
 from raftstate.model.values.clusters import is_link_name
@@ -83,12 +83,9 @@ class OtherDatacenters:
     async def _link(self, key: str) -> Any:
         backend = self._home.unfiltered
         params = {"name": key}
-        try:
-            result = backend.query_now("federation.link", params) or await backend.query(
-                "federation.link", params, mode="stale"
-            )
-        except Unsupported:
-            return None  # the servers run a release without federation
+        result = backend.query_now("federation.link", params) or await backend.query(
+            "federation.link", params, mode="stale"
+        )
         if result.raw is None:  # the link may be new, and not known on this node yet
             with suppress(NodeError, TimeoutError):
                 async with asyncio.timeout(LEADER_TIMEOUT_S):

@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
 from node.config.input.account_references import translate_entry
-from node.errors import Unsupported
 from raftstate.model.proxy.transparent import MeshService
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kubernetes import KubernetesCluster, ServiceSummary, resolve_account
@@ -81,7 +80,4 @@ def _resolve(clusters: list[KubernetesCluster], reference: str) -> str:
 
 
 async def _rows(ctx: Context, query: str, kind: type[list[T]]) -> list[T]:
-    try:
-        return (await ctx.backend.query(query, {})).decode(kind)
-    except Unsupported:
-        return []
+    return (await ctx.backend.query(query, {})).decode(kind)

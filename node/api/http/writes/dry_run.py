@@ -65,7 +65,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
         *await _affected_intentions(ctx, changes),
         policies,
     )
-    if (replication := await replication_status(ctx.unfiltered)) is not None and replication["State"] != PRIMARY:
+    if (await replication_status(ctx.unfiltered))["State"] != PRIMARY:
         is_global_write(store, command)  # rejects a mix of global and local changes
     try:
         await VALIDATION.run(require_within_limits, store, command)

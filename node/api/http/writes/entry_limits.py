@@ -1,7 +1,6 @@
 """The limits on the size of entries, checked by the agent that receives a write.
 
-The leader enforces them too (`node.server.backend.admission`). This check is needed for dry runs, and for clusters
-whose leader runs an older release.
+The leader enforces them too (`node.server.backend.admission`). This check is needed for dry runs.
 """
 
 from __future__ import annotations

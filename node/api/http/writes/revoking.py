@@ -21,7 +21,7 @@ from raftstate.model.wire import Wire, to_msgpack
 from raftstate.state import commands
 
 ON_NODE = "node-instance"
-"""A kind of its own, so that an older agent rejects it instead of revoking the ID on every node."""
+"""Revokes an instance on one node, not on every node that has its ID."""
 REVOCATION_KINDS = ("instance", "service", "serial", ON_NODE)
 
 
@@ -80,7 +80,7 @@ async def nodes_of_instance(ctx: Context, body: RevocationBody) -> list[str]:
     """Return the readable nodes that have an instance with the revoked ID; none if that cannot be determined."""
     try:
         result = await ctx.backend.query("catalog.services_by_id", {"id": body.value})
-    except (NodeError, TimeoutError):  # servers up to 0.6.0 lack the query
+    except (NodeError, TimeoutError):
         return []
     return [row.node for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
 

@@ -27,7 +27,7 @@ async def _stored_table(collector: Collector, service: str, cluster: str) -> Por
         return PortTable()
     try:
         result = await collector.unfiltered.query("catalog.ports", {"service": service}, mode="stale")
-    except NodeError:  # 0.5.0 stores no tables
+    except NodeError:
         return PortTable()
     return result.decode(PortTable)
 

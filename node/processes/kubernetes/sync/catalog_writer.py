@@ -9,14 +9,12 @@ from msgspec.structs import replace
 
 from node.api.client.client import ROUTES
 from node.api.client.errors import Rejected
-from node.backend.protocol.levels import LEVEL_REASONS
 from node.backend.selection.external_checks import EXTERNAL_NODE
 from node.processes.kubernetes.errors import IntegrationError
 from node.processes.kubernetes.objects import Key
 from node.processes.kubernetes.sync.catalog_api import Catalog
 from node.processes.kubernetes.sync.cluster_ips import AddressRow, plan_routes
 from node.processes.kubernetes.sync.instances import Instance, Selection
-from node.processes.kubernetes.sync.service_rows import without_endpoint_targets
 from node.processes.kubernetes.sync.to_catalog import CatalogPlan, Change
 from raftstate.model.rows.catalog import NODE_WARNING, PASSING, WARNING
 from raftstate.model.rows.kubernetes import KubernetesService, ServiceSummary
@@ -102,18 +100,8 @@ class CatalogWriter:
             await self._catalog.remove_services(self._cluster, removed)
         changed = [row for key, row in wanted.items() if row != self._stored.get(key)]
         for start in range(0, len(changed), _BATCH):
-            await self._put_services(changed[start : start + _BATCH])
+            await self._catalog.put_services(self._cluster, changed[start : start + _BATCH])
         self._stored = dict(wanted)
-
-    async def _put_services(self, rows: Sequence[KubernetesService]) -> None:
-        """Until an upgrade is finalized, omit what 0.6.0 cannot store. It is tried again after each `load`."""
-        try:
-            await self._catalog.put_services(self._cluster, rows)
-        except Rejected as error:
-            if error.reason not in LEVEL_REASONS:
-                raise
-            older = [without_endpoint_targets(row) for row in rows]
-            await self._catalog.put_services(self._cluster, older)
 
     async def _read_services(self) -> dict[Key, KubernetesService]:
         summaries, _ = await self._catalog.get(ROUTES.kubernetes.services(), list[ServiceSummary])

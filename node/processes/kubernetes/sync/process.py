@@ -87,7 +87,7 @@ class Sync:
         self._addresses = Watch(catalog, ROUTES.kubernetes.virtual_addresses(), list[AddressRow], self._changed.set)
         self._names = Watch(catalog, ROUTES.catalog.services(), dict[str, list[str] | None], self._changed.set)
         self._clusters = Watch(catalog, ROUTES.kubernetes.clusters(), list[KubernetesCluster], self._changed.set)
-        """Not one of the sources, because it fails while this node's agent or the servers run 0.5.0."""
+        """Not one of the sources: writing does not wait for it."""
         self._sources: list[Mirror[Any] | Watch[Any]] = [*self._view.mirrors, self._replicas, self._addresses]
         self._sources += [self._names] if export.tag else []
         self._write_error = ""

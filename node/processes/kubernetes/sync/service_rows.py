@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
 
-from msgspec.structs import replace
-
 from node.processes.kubernetes.objects import EndpointSlice, Service
 from raftstate.model.proxy.transparent import extra_address_problem
 from raftstate.model.rows.kubernetes import KubernetesService, PortMapping
@@ -34,11 +32,6 @@ def row_of(
         publishes_unready=spec.publish_not_ready_addresses,
         affinity_s=spec.session_affinity_config.client_ip.timeout_seconds if has_affinity else 0,
     )
-
-
-def without_endpoint_targets(row: KubernetesService) -> KubernetesService:
-    """Return a row as 0.6.0 writes it, with one target port for all endpoints."""
-    return replace(row, ports=tuple(replace(port, endpoint_targets=()) for port in row.ports))
 
 
 def _mappings(service: Service, slices: Sequence[EndpointSlice]) -> Iterator[PortMapping]:

@@ -24,12 +24,11 @@ from node.server.traffic.canary.thresholds import thresholds_for
 from raftstate.entries.compiler import RESOLVER, ROUTER, SPLITTER
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import declared_protocol
-from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, THRESHOLDS_LEVEL, Canary, Schedule
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Canary, Schedule
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.filter import comparisons
 from raftstate.state.config_entries import all_entries, as_looked_up
 from raftstate.state.external import gateways_to
-from raftstate.state.levels import level_of
 from raftstate.state.links import Links
 
 STEPS_MAX = 20
@@ -45,8 +44,7 @@ def new_rollout(service: Service, request: NewCanary, id: str) -> Canary:
     if not (_SELECTOR.fullmatch(request.to) and request.to.isprintable()):
         raise Refused(f"the new version must be one KEY=VALUE, such as version=v2, not {request.to[:80]!r}")
     schedule = _schedule(request)
-    if request.has_thresholds or level_of(service.store) >= THRESHOLDS_LEVEL:
-        schedule = replace(schedule, thresholds=thresholds_for(request, DEFAULT_THRESHOLDS))
+    schedule = replace(schedule, thresholds=thresholds_for(request, DEFAULT_THRESHOLDS))
     for problem in _problems(service):
         raise Refused(problem, http_status=409)
     last = service.canary
@@ -146,7 +144,5 @@ def warnings_for(service: Service, canary: Canary) -> Iterator[str]:
             yield f"Routes[{number}] of its {ROUTER} names the subset {subset}, so these calls bypass the rollout"
     if _has_other_conditions(canary.stable_filter, canary.selector.partition("=")[0]):
         yield f"the canary is every instance with {canary.selector}, whatever else the default subset requires"
-    if not canary.schedule.thresholds:
-        yield "the canary gets no time to warm up, because the upgrade is not finalized: lictor upgrade -finalize"
     if service.store.of(Links).rows:
         yield "the split applies in all federated datacenters, but only this one's calls and instances are compared"

@@ -11,9 +11,7 @@ import pytest
 
 from raftstate.entries import KINDS
 from raftstate.entries.schema import type_info_of
-from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
-from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
-from raftstate.state.levels import required_level
+from raftstate.model.levels import LEVEL, level_required_by_keys
 from tests.support.nodes.released import RELEASES, command, released
 
 SMALLEST_ENTRIES = """
@@ -57,32 +55,3 @@ def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level() -
             assert level <= RELEASES[-1].level, (kind, entry)
         else:
             assert level == LEVEL > RELEASES[-1].level, f"declare the level of the new key in {kind}: {entry}"
-
-
-def route(**rule: Any) -> dict[str, Any]:
-    return {"Parents": [{"Name": "edge"}], "Rules": [rule]}
-
-
-@pytest.mark.parametrize(
-    ("kind", "entry", "key"),
-    [
-        ("http-route", {"Parents": [{"Name": "edge", "Port": 0}]}, "Port"),
-        ("http-route", {"Kind": "http-route", "Name": "site", "Parents": [{"Name": "edge", "Port": 80}]}, "Port"),
-        ("tcp-route", {"parents": {"name": "edge", "port": 0}}, "Port"),
-        ("http-route", route(Name=""), "Name"),
-        ("http-route", route(Filters={"CORS": None}), "CORS"),
-        ("http-route", route(Services=[{"Name": "web", "Filters": {"grpc_web": False}}]), "GRPCWeb"),
-        ("http-route", route(Filters={"RequestRedirect": {"Scheme": "https", "Path": None}}), "Path"),
-        ("api-gateway", {"Listeners": [{"Name": "http", "Port": 80, "ProxyProtocol": None}]}, "ProxyProtocol"),
-    ],
-)
-def test_a_new_key_with_its_default_value_needs_the_level(kind: str, entry: dict[str, Any], key: str) -> None:
-    write = SetConfigEntry(kind, "site", entry)
-    assert (
-        required_level(write) == required_level(Batch((BatchChange(write),))) == RequiredLevel(2, f"{key} of {kind}")
-    )
-
-
-def test_a_key_that_every_release_accepts_as_null_needs_no_level() -> None:
-    source = {"Name": "api", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": None}]}
-    assert required_level(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NO_LEVEL

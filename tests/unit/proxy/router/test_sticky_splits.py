@@ -12,8 +12,6 @@ from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
 from raftstate.entries import BadEntry, check_entry, compile_plan
-from raftstate.state import commands as c
-from raftstate.state.levels import required_level
 
 USERS = [f"10.0.{number // 250}.{number % 250}" for number in range(500)]
 
@@ -57,7 +55,3 @@ def test_requests_that_identify_no_user_are_split_at_random(sticky: Any) -> None
 def test_it_names_exactly_one_thing(sticky: Any) -> None:
     with pytest.raises(BadEntry, match="Sticky"):
         splitter(5, sticky)
-
-
-def test_it_waits_for_all_servers() -> None:
-    assert required_level(c.SetConfigEntry("service-splitter", "api", splitter(5, {"Cookie": "a"}))).level == 5

@@ -7,8 +7,6 @@ from typing import Any
 import pytest
 
 from raftstate.entries import BadEntry, check_entry, check_new_entry, combined_problem, compile_plan
-from raftstate.entries.checks import read_entry
-from raftstate.model.levels import level_required_by_value
 from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, SplitterNode
 from raftstate.model.values.clusters import qualified_name
 from raftstate.model.values.filter import compile_filter
@@ -37,22 +35,21 @@ CANARY = {"RequestHeaders": {"Set": {"x-canary": "1"}}}
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "weights", "level"),
+    ("first", "second", "weights"),
     [
-        ({}, CANARY, [90, 10], 2),
-        ({"ResponseHeaders": {"Remove": ["server"]}}, {}, [90, 10], 2),
-        (CANARY, CANARY, [100], 2),
-        ({}, {"Service": "web"}, [100], 0),  # Consul rejects this one, but 0.3.0 accepted it
+        ({}, CANARY, [90, 10]),
+        ({"ResponseHeaders": {"Remove": ["server"]}}, {}, [90, 10]),
+        (CANARY, CANARY, [100]),
+        ({}, {"Service": "web"}, [100]),  # Consul rejects this one, but 0.3.0 accepted it
     ],
 )
 def test_splits_that_change_headers_may_share_a_destination(
-    first: dict[str, Any], second: dict[str, Any], weights: list[int], level: int
+    first: dict[str, Any], second: dict[str, Any], weights: list[int]
 ) -> None:
     entry = check_new_entry(SPLITTER, "web", {"Splits": [{"Weight": 90, **first}, {"Weight": 10, **second}]})
     node = plan("web", {(DEFAULTS, "web"): HTTP, (SPLITTER, "web"): entry}).nodes["splitter:web.default.default"]
     assert isinstance(node, SplitterNode)
     assert [split.weight for split in node.splits] == weights
-    assert level_required_by_value(read_entry(SPLITTER, "web", entry)).level == level
 
 
 def test_a_full_chain_of_router_splitter_resolver_and_global_defaults() -> None:

@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 
 from node.api.http.writes.protocols import violations
-from raftstate.entries.checks import check_entry, check_new_entry, read_entry
+from raftstate.entries.checks import check_entry, check_new_entry
 from raftstate.entries.extensions import external_authz_of
 from raftstate.entries.schema import BadEntry
-from raftstate.model.levels import level_required_by_value
 
 KIND = "service-defaults"
 TARGET = {"Target": {"Service": {"Name": "authz"}}}
@@ -57,10 +56,6 @@ def test_only_inbound_http_requests_can_be_authorized() -> None:
 def test_the_timeout_may_be_next_to_the_service() -> None:
     (server,) = external_authz_of("api", entry({"GrpcService": TARGET, "timeout": "0.25s"}), None)
     assert server.timeout_s == 0.25
-
-
-def test_older_servers_cannot_store_it() -> None:
-    assert level_required_by_value(read_entry(KIND, "api", entry({"GrpcService": TARGET}))).level == 4
 
 
 def test_proxy_defaults_come_first_and_spare_their_server_and_tcp_services() -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from raftstate.entries.permissive import is_permissive, permissive_problem
 from raftstate.model.proxy.permissive import CALLERS_MAX, PlaintextCaller, PlaintextCallers
-from raftstate.state.commands import SetConfigEntry
-from raftstate.state.levels import required_level
 
 PERMISSIVE, STRICT = {"MutualTLSMode": "permissive"}, {"MutualTLSMode": "strict"}
 ALLOWED = {("mesh", "mesh"): {"AllowEnablingPermissiveMutualTLS": True}}
@@ -21,11 +19,6 @@ def test_the_mesh_entry_counts_as_it_is_after_the_write() -> None:
 def test_a_service_overrides_the_default_mode() -> None:
     assert is_permissive({"MutualTLSMode": ""}, PERMISSIVE)
     assert not is_permissive(STRICT, PERMISSIVE)
-
-
-def test_only_permissive_mode_needs_new_servers() -> None:
-    commands = (SetConfigEntry("service-defaults", "web", entry) for entry in (STRICT, PERMISSIVE))
-    assert [required_level(command).level for command in commands] == [0, 2]
 
 
 def test_a_scan_does_not_evict_a_connected_caller() -> None:

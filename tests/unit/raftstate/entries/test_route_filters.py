@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftstate.entries.checks import check_new_entry, read_entry
+from raftstate.entries.checks import check_new_entry
 from raftstate.entries.schema import BadEntry
-from raftstate.model.levels import level_required_by_value
 from raftstate.model.values.input_warnings import WarningsTo
 from tests.support.gateways.ingress import listener_plan, to_all
 
@@ -27,22 +26,6 @@ def test_invalid_filters_are_rejected(filters: dict[str, Any], field: str) -> No
     with pytest.raises(BadEntry) as error:
         check_new_entry("http-route", "r", {"Rules": [{"Filters": filters}]})
     assert error.value.field == f"Rules[0].Filters.{field}"
-
-
-@pytest.mark.parametrize(
-    ("filters", "level"),
-    [
-        ({"CORS": {"AllowOrigins": ["*"]}}, 2),
-        ({"CORS": {"AllowOrigins": ["https://a.example", "capacitor://localhost", "chrome-extension://abc"]}}, 3),
-        ({"URLRewrite": {"Path": {"ReplaceFullPath": "/"}}}, 2),
-        ({"RequestRedirect": {"StatusCode": 302}}, 2),
-        ({"TimeoutFilter": {"BackendRequestTimeout": "1s"}}, 2),
-        ({"URLRewrite": {"Path": "/"}, "RequestRedirect": {"Scheme": "https"}}, 0),
-    ],
-)
-def test_only_new_filters_need_upgraded_servers(filters: dict[str, Any], level: int) -> None:
-    entry = check_new_entry("http-route", "r", {"Rules": [{"Filters": filters}]})
-    assert level_required_by_value(read_entry("http-route", "r", entry)).level == level
 
 
 def test_a_parent_selects_listeners_by_port() -> None:

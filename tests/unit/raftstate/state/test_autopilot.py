@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from raftstate.model.levels import level_required_by_value
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.state import commands as c
-from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
 from raftstate.state.refusal import INVALID
 from tests.support.state.log import Log
@@ -24,7 +24,7 @@ def test_settings_are_defaults_until_they_are_set() -> None:
 
 def test_a_setting_that_older_servers_lack_is_named_as_in_the_api() -> None:
     command = c.SetAutopilot(AutopilotConfig(server_stabilization_time_s=10))
-    assert required_level(command).feature == "ServerStabilizationTime"
+    assert level_required_by_value(command).feature == "ServerStabilizationTime"
 
 
 def test_settings_out_of_bounds_are_refused() -> None:

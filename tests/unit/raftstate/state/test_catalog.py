@@ -8,7 +8,7 @@ from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state.external import gateways_to, services_of
 from raftstate.state.intentions import resolve_reference
-from raftstate.state.levels import KEY, required_level
+from raftstate.state.levels import KEY
 from tests.support.state.log import Log
 
 
@@ -202,7 +202,6 @@ def test_a_new_agent_version_alone_keeps_the_modify_index_from_level_2(level, ot
 )
 def test_consuls_names_and_tags_are_accepted_from_level_5(name: str, tags: tuple[str, ...]) -> None:
     register = c.CatalogRegister(Node("n1", "10.0.0.1"), ServiceInstance("n1", "x", name, tags=tags))
-    assert required_level(register).level == 5
     assert Log(level=4).refused(register)[0] == "invalid"
     log = Log()
     log.do(register)

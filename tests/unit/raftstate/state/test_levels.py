@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftstate.entries import KINDS
 from raftstate.entries.kinds.service_defaults import DefaultsEntry
-from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_value
+from raftstate.model.levels import LEVEL, NO_LEVEL, OLDEST_LEVEL, RequiredLevel, level_required_by_value
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, level_of, required_level
@@ -50,12 +50,10 @@ def test_a_value_needs_the_highest_level_of_its_parts() -> None:
     assert level_required_by_value(NewCommand()) == RequiredLevel(1, "NewCommand")
 
 
-def test_a_transaction_over_the_last_releases_operation_limit_needs_a_level() -> None:
+def test_a_transaction_over_the_operation_limit_of_level_0_is_rejected_there() -> None:
     operations = tuple(c.TxnKV("get", str(number)) for number in range(65))
-    assert required_level(c.Txn(operations[:64])) == NO_LEVEL
-    assert required_level(c.Txn(operations)) == RequiredLevel(1, "a transaction of more than 64 operations")
     refused = "too-large", "Transaction contains too many operations (65 > 64): split it"
-    assert Log(level=0).refused(c.Txn(operations)) == refused, "as replicas of the last release remember it"
+    assert Log(level=0).refused(c.Txn(operations)) == refused
 
 
 def test_declaring_a_level_for_a_missing_field_is_an_error() -> None:
@@ -79,23 +77,26 @@ def test_what_the_last_release_can_write_needs_no_level() -> None:
         assert required_level(command) == NO_LEVEL, command
 
 
-@pytest.mark.usefixtures("made_up_kind")
 def test_a_new_kind_needs_its_level_alone_and_in_a_batch() -> None:
     entry = c.SetConfigEntry(KIND, "edge", {})
-    assert required_level(entry) == RequiredLevel(1, "the kind made-up-gateway")
-    assert required_level(c.Batch((c.BatchChange(c.KVSet("a")), c.BatchChange(entry)))) == required_level(entry)
+    with new_kind(LEVEL):
+        assert required_level(entry) == RequiredLevel(LEVEL, "the kind made-up-gateway")
+        assert required_level(c.Batch((c.BatchChange(c.KVSet("a")), c.BatchChange(entry)))) == required_level(entry)
+    with new_kind(OLDEST_LEVEL):
+        assert required_level(entry) == NO_LEVEL
 
 
 class Defaults(DefaultsEntry, frozen=True):
-    field_levels: ClassVar[Mapping[str, int]] = {"made_up": 1}
+    field_levels: ClassVar[Mapping[str, int]] = {"made_up": LEVEL}
     made_up: bool = False
 
 
 def test_a_new_field_of_an_entry_needs_its_level_however_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(KINDS, "service-defaults", replace(KINDS["service-defaults"], schema=Defaults))
     assert required_level(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NO_LEVEL
-    asks = c.SetConfigEntry("service-defaults", "web", {"protocol": "http", "made_up": True})
-    assert required_level(asks) == RequiredLevel(1, "MadeUp of service-defaults")
+    for value in (True, False):
+        asks = c.SetConfigEntry("service-defaults", "web", {"protocol": "http", "made_up": value})
+        assert required_level(asks) == RequiredLevel(LEVEL, "MadeUp of service-defaults")
 
 
 @pytest.mark.usefixtures("made_up_kind")

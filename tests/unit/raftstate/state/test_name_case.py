@@ -13,7 +13,7 @@ from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
-from raftstate.state.levels import AS_CONSUL_LEVEL, required_level
+from raftstate.state.levels import AS_CONSUL_LEVEL
 from raftstate.state.virtual_addresses import VirtualAddresses
 from tests.support.state.log import Log
 
@@ -63,7 +63,6 @@ def test_an_entry_applies_to_another_spelling_only_with_the_new_default() -> Non
 
     before = log.ask("config.get", kind="service-defaults", name="DB")
     assert (before.value, subsets()) == (None, ["", ""])
-    assert required_level(opt_in()).level == AS_CONSUL_LEVEL
     assert log.apply(opt_in()).touched & set(before.watch)
     assert subsets() == ["v1", "v1"]
     log.do(c.SetConfigEntry("service-router", "db", {"Routes": []}))

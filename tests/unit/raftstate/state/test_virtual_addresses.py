@@ -20,7 +20,7 @@ from raftstate.model.proxy.transparent import (
 )
 from raftstate.model.rows.catalog import Check, ServiceProxy, TransparentProxy
 from raftstate.state import commands as c
-from raftstate.state.levels import KEY, required_level
+from raftstate.state.levels import KEY
 from tests.support.state.log import Log
 
 
@@ -101,7 +101,6 @@ def test_a_registration_can_set_dialed_directly() -> None:
     proxy = ServiceProxy("plain", "plain", transparent_proxy=TransparentProxy(dialed_directly=True))
     log.service("n1", "plain-proxy", "plain-proxy", kind="connect-proxy", proxy=proxy)
     assert services(log)["plain"].instances == (DirectInstance("plain", "address-of-n1", 80),)
-    assert required_level(c.RegisterService(log.machine.store.services.rows["n1", "plain-proxy"])).level == 2
 
 
 def test_a_manual_address_belongs_to_one_service() -> None:
@@ -120,7 +119,6 @@ def test_a_manual_address_belongs_to_one_service() -> None:
 def test_each_cluster_replaces_only_its_own_routes_and_they_end_with_the_service() -> None:
     log = with_api(3)
     one, two = (ClusterIpRoute(f"k{at}", f"10.96.0.{at}", 80, instances=("api-1",)) for at in (1, 2))
-    assert required_level(c.SetClusterIpRoutes("api", "k1", ())).level == 3
     assert [log.do(c.SetClusterIpRoutes(name, "k1", (one,))) for name in ("plain", "api")] == [False, True]
     log.do(c.SetClusterIpRoutes("api", "k2", (two,)))
     log.sidecar("n1", "api-2-proxy", "api")

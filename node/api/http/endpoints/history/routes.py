@@ -40,7 +40,6 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     ``until``, ``before``, ``limit``. ``?brief`` omits the values.
     """
     from node.api.http.endpoints.history.rendering import render_listing
-    from node.api.http.endpoints.history.undo import older_leader
 
     _require_only(request, *_FILTERS, "limit", "brief", "stale")
     query = rpcs.ListHistory(
@@ -60,8 +59,6 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     if outage not in ("", NO_SERVER):  # no election can help, and the search would wait for its whole timeout
         raise NoLeader(f"No cluster leader: {outage}", lost_quorum=True)
     entries = msgspec.convert(await call_operator(ctx.unfiltered, query), rpcs.Entries)
-    if not entries.version and (query.before or query.author or query.selector.search):
-        raise older_leader("neither search the history nor page through it")
     return json_response(await render_listing(ctx, request, entries))
 
 

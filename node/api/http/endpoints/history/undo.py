@@ -68,8 +68,6 @@ class Undo:
         rpc = self._plan
         while True:
             page = msgspec.convert(await call_operator(self._ctx.unfiltered, rpc), h.UndoPage)
-            if not page.index and (rpc.id or rpc.is_restore or rpc.selector != h.Selector()):
-                raise older_leader("undo only a whole write by its index")
             yield page
             if page.next is None:
                 return
@@ -125,11 +123,6 @@ class Undo:
             summary.skipped,
             summary.skipped_count,
         )
-
-
-def older_leader(ability: str) -> Refused:
-    """Return the error for parameters that a server of 0.8.0 has ignored."""
-    return Refused(f"the leader runs an older release, which can {ability}: upgrade the servers", http_status=409)
 
 
 class _Summary:

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from node.backend.interface import ViewEvent
-from node.backend.state_reads import live_views
-from node.errors import Unsupported
 from proxy.config.configuration import Configuration
 from proxy.config.external import ExternalServiceConfiguration
 from raftstate.entries.gateway_trust import TrustCompiler
@@ -167,26 +163,6 @@ async def test_a_terminating_gateway_gets_the_trust_of_its_services(tmp_path: Pa
         gateways = (TrustedGateway("front", USER),)
         expected = CallerTrust(gateways, external={"crm": CallerTrust(gateways, USER)})
         await stream.until(lambda: stream.known.trust == expected)
-
-
-async def test_sidecars_work_without_trust_until_the_servers_are_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(live_views, "UNSUPPORTED_RETRY_S", 0.05)
-    async with serving(tmp_path) as node:
-        subscribe = node.backend.subscribe
-
-        def older(name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
-            if name == "gateway.trust":
-                raise Unsupported(f"unknown query {name!r}")
-            return subscribe(name, params)
-
-        monkeypatch.setattr(node.backend, "subscribe", older)
-        async with streaming(node, "") as stream:
-            await stream.until(lambda: stream.known.intentions is not None)
-            assert stream.known.trust is None
-            monkeypatch.setattr(node.backend, "subscribe", subscribe)
-            await stream.until(lambda: stream.known.trust == CallerTrust())
 
 
 async def test_a_service_trusts_the_forwarded_for_of_the_callers_that_it_names(tmp_path: Path) -> None:

@@ -10,8 +10,6 @@ from yarl import URL
 
 from node.agent.proxy_config.key_sets import jwks_url
 from node.errors import Refused
-from raftstate.state.commands import SetConfigEntry
-from raftstate.state.levels import required_level
 from tests.support.api.http_api import serving
 from tests.support.api.sidecar_stream import SERVER_SIDECAR, open_stream, register
 from tests.support.trust.jwt_entries import ENTRY, INTENTIONS, SIDECAR
@@ -49,13 +47,3 @@ async def test_an_untrustworthy_document_is_rejected(document: dict[str, Any], e
 
     with pytest.raises(Refused, match=error):
         await jwks_url(ISSUER, fetch)
-
-
-@pytest.mark.parametrize(
-    ("keys", "level"), [(None, 2), ({"Remote": {"CacheDuration": "1m"}}, 2), ({"Remote": {"URI": ISSUER}}, 1)]
-)
-def test_discovery_needs_upgraded_servers(keys: dict[str, Any] | None, level: int) -> None:
-    assert (
-        required_level(SetConfigEntry("jwt-provider", "okta", {"Issuer": ISSUER, "JSONWebKeySet": keys})).level
-        == level
-    )

@@ -9,7 +9,7 @@ import pytest
 from node.agent.servers import clone_guard
 from node.agent.servers.clone_guard import CloneGuard
 from node.backend.protocol.wire import encode
-from node.errors import ClonedHost, NoLeader, Refused, Unsupported
+from node.errors import ClonedHost, NoLeader
 
 HEARD = encode("node api at 192.0.2.1")
 SILENT = encode("")
@@ -27,8 +27,8 @@ async def first_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(
     "responses",
-    [(SILENT,), (HEARD, SILENT), (Unsupported("unknown"),), (Refused("Permission denied", http_status=403),)],
-    ids=["silent", "its own late heartbeat", "older servers", "older servers with ACLs"],
+    [(SILENT,), (HEARD, SILENT)],
+    ids=["silent", "its own late heartbeat"],
 )
 async def test_it_has_moved(tmp_path: Path, responses: tuple) -> None:
     on_moved = Mock()

@@ -151,9 +151,3 @@ async def test_a_write_is_handed_back_only_if_no_attempt_can_have_applied_it() -
     assert await backend(NoLeader(), NotApproved()).apply_if_permitted(SessionDestroy("id"), b"rules", None) is None
     with pytest.raises(UnknownOutcome):
         await backend(Unreachable(), NotApproved()).apply_if_permitted(SessionDestroy("id"), b"rules", None)
-
-
-async def test_an_unchecked_write_is_never_sent_while_a_server_may_be_older() -> None:
-    link = Link(Refused("it was sent"))
-    link.level = 6
-    assert await backend_on(link).apply_if_permitted(SessionDestroy("id"), b"rules", None) is None

@@ -16,8 +16,6 @@ from raftstate.model.rows.catalog import InstanceHealth, Node, ServiceInstance, 
 from raftstate.model.rows.dns_name import DnsName, parse_name
 from raftstate.model.rows.exported_instance import exported_instance, is_valid_instance
 from raftstate.model.rows.ports import ServicePort
-from raftstate.state.commands import CatalogRegister
-from raftstate.state.levels import required_level
 from tests.support.api.dns import ask, resolving, settle, values
 from tests.support.api.http_api import serving
 
@@ -123,15 +121,9 @@ async def test_invalid_ports_are_rejected(tmp_path: Path, service: dict[str, Any
 
 
 def test_only_a_row_with_ports_differs_from_that_of_an_older_release() -> None:
-    def level(**fields: Any) -> int:
-        return required_level(CatalogRegister(Node("n", "10.0.0.1"), ServiceInstance("n", "a", "a", **fields))).level
-
     plain = ServiceInstance("n", "a", "a", proxy=ServiceProxy(upstreams=(Upstream("b"),)))
     assert b"Ports" not in (encoded := msgspec.json.encode(plain))
     assert b"PortName" not in encoded
-    assert level(proxy=plain.proxy) == 0
-    assert level(ports=PORTS) == level(proxy=ServiceProxy(local_service_ports=PORTS)) == 3
-    assert level(proxy=ServiceProxy(upstreams=(Upstream("b", destination_port_name="grpc"),))) == 3
 
 
 def test_a_peer_sees_the_ports_and_cannot_send_invalid_ones() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.backend.protocol.levels import level_error, wait_for_level
-from node.errors import NoLeader, Refused, Unsupported, from_wire, to_wire
+from node.errors import NoLeader, from_wire, to_wire
 from raftstate.model.levels import RequiredLevel
 
 STARTING = from_wire(*to_wire(level_error("it", {"server-3": None})))
@@ -30,8 +30,6 @@ class Servers:
         ([NoLeader(), STARTING, STARTING], 4),
         ([level_error("it", {"server-2": 1, "server-3": None})], 1),
         ([level_error("an entry that runs an older release", {"server-3": None})], 2),
-        ([Refused("server-3 does not answer", reason="level", http_status=409)], 1),  # from a 0.3.0 leader
-        ([Unsupported("unknown RPC")], 1),
     ],
 )
 async def test_it_waits_only_while_the_level_may_still_be_raised(errors, calls, monkeypatch) -> None:

@@ -35,11 +35,8 @@ def test_an_outage_begins_when_the_last_server_lost_its_leader(lost_s, events):
 
 
 @pytest.mark.parametrize("kind", [h.RAFT, h.CA, h.EVENT, h.REVOCATION])
-def test_the_events_are_hidden_from_older_releases_and_from_tokens_without_access(kind):
+def test_the_events_are_hidden_from_tokens_without_access(kind):
     record = h.WriteRecord(1, "", "", [h.RowChange(kind, "a", h.CREATED)])
-    stored = older.stored(record)
-    assert not (*stored.changes, *stored.newer_changes)
-    assert older.loaded(stored) == record
     assert not Viewer(DENY_ALL).may_read(record.changes[0])
 
 
@@ -58,3 +55,9 @@ def test_an_intention_is_found_by_the_names_that_created_it(stored, asked, is_fo
     selector = h.Selector((f"intention/{asked}",))
     assert any(needle in msgspec.msgpack.encode(change) for needle in needles_of(selector))
     assert selects(selector, change) == is_found
+
+
+def test_the_changes_in_the_later_fields_of_a_record_are_read():
+    changes = [h.RowChange(kind, "a", h.CREATED) for kind in (h.RAFT, h.NODE, h.SERVICE)]
+    stored = h.WriteRecord(1, "", "", changes[2:], newer_changes=(changes[1],), changes_since_0_10=(changes[0],))
+    assert older.loaded(stored) == h.WriteRecord(1, "", "", changes)

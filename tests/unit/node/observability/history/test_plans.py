@@ -16,8 +16,6 @@ from node.api.http.writes.writing import REQUEST_ID_HEADER, request_id
 from node.backend.protocol import history_rpcs as h
 from node.errors import Refused
 from node.observability.history.archive import DAY_S, Archive
-from node.observability.history.backfill import copy_page
-from node.observability.history.listing import list_history
 from node.observability.history.selection import Viewer
 from raftstate.acl import DENY, compile_rules, parse_rules
 from raftstate.clock import utc_now
@@ -203,20 +201,6 @@ async def test_a_query_returns_with_its_id_unless_it_has_a_token(server):
     assert await server.undo(server.write(c.DeletePreparedQuery("1"))) == [h.CAUSES[h.BOUND]]
     listing = await server.listing()
     assert (listing.entries[0].lost.object, "sealed" in repr(listing)) == ("prepared-query/nearest-db", False)
-
-
-async def test_release_0_8_gets_no_change_that_it_would_misread(server):
-    register_external(server)
-    index = server.write(c.UpsertPreparedQuery(QUERY))
-    copied = await copy_page(server.recorder, h.CopyHistory())
-    assert [(record.changes, bool(record.newer_changes)) for _, record in copied] == [([], True)] * 3
-    listing = await list_history(server.recorder, EVERYTHING, h.ListHistory())
-    assert {change.after for entry in listing.entries for change in entry.changes} == {None}
-    page = await server.planner.page(EVERYTHING, h.PlanUndo(index=index))
-    assert msgspec.structs.astuple(page)[:2] == (
-        [],
-        [h.Obstacle("prepared-query/nearest-db", "upgrade this agent first")],
-    )
 
 
 async def test_a_plan_across_a_restored_snapshot_is_refused(server):

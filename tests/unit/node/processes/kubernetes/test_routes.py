@@ -22,7 +22,6 @@ from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.kubernetes import KubernetesPod
 from raftstate.state import commands as c
 from raftstate.state.commands import DeleteConfigEntry
-from raftstate.state.levels import required_level
 from tests.support.system.pods import SYNC_NODE, PodCluster, pod_cluster
 from tests.support.traffic.instances import SUBSETS
 
@@ -122,8 +121,6 @@ async def test_each_slice_has_its_own_port_numbers(tmp_path: Path) -> None:
     ]
     slices = msgspec.convert(fields, list[EndpointSlice])
     row = row_of(service, slices, (), "prod")
-    assert required_level(c.SetKubernetesServices("prod", (row,))).level == 5
-    assert required_level(c.SetKubernetesServices("prod", (row_of(service, slices[:1], (), "prod"),))).level == 4
     async with pod_cluster(tmp_path) as cluster:
         for name in "abc":
             await cluster.pod(f"shop/{name}", name)

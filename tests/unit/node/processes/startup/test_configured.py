@@ -124,6 +124,7 @@ async def test_the_initial_settings_wait_for_servers_that_are_still_starting(
                 raise level_error("it", dict.fromkeys(starting))
             return await apply(command)
 
+        monkeypatch.setattr("raftstate.state.levels.OLDEST_LEVEL", 0)  # so that the setting needs a level
         monkeypatch.setattr(node.backend, "operator", operator_of_a_new_cluster)
         monkeypatch.setattr(node.backend, "apply", apply_in_a_new_cluster)
         await agent.initialize_cluster(agent_of({"autopilot": {"server_stabilization_time": "5s"}}, dev=True))

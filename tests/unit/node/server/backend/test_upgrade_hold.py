@@ -9,9 +9,9 @@ from node.backend.protocol.action_rpcs import ActionKind
 from node.errors import Unreachable
 from node.server.backend.actions import Actions
 from node.server.backend.feature_level import HOLD_STEP_S, FeatureLevel
-from raftstate.model.levels import LEVEL
+from raftstate.model.levels import LEVEL, OLDEST_LEVEL
 from raftstate.state.commands import KVSet
-from raftstate.state.levels import HOLD_KEY, remaining_hold_s
+from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from raftstate.state.machine import StateMachine
 from tests.support.api.local_backend import LocalBackend
 from tests.support.timing.virtual_time import in_virtual_time
@@ -41,7 +41,8 @@ async def test_only_the_last_step_of_the_countdown_is_an_action():
 
 
 async def test_a_new_cluster_tries_once_to_raise_its_level_ahead_of_the_next_check(monkeypatch):
-    _, _, level = below_level()
+    backend, _, level = below_level()
+    await backend.apply(KVSet(KEY, b"%d" % OLDEST_LEVEL))
     attempts = []
 
     async def query_levels():

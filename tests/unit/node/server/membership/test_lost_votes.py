@@ -73,7 +73,6 @@ async def test_a_members_files_at_another_address_may_be_a_copy() -> None:
     assert await refusal(leader(PAUSED_WAIT_S - 1), address=ELSEWHERE) == MAYBE_A_COPY
     assert await refusal(leader(PAUSED_WAIT_S), address=ELSEWHERE) is None
     assert await refusal(leader(SILENT_S), address=ELSEWHERE, was_member=False) is None
-    assert await refusal(leader(SILENT_S), address="") is None, "0.8.0 sends no address"
 
 
 @in_virtual_time

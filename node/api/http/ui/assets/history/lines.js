@@ -49,7 +49,7 @@ function changeLine(entry, change, list) {
   ]);
 }
 
-/** A list has no values, so that no secret reaches the browser unasked. Only a server of 0.8.0 sends them anyway. */
+/** A list has no values, so that no secret reaches the browser unasked. */
 function loadedValues(change) {
   if (!change.ID) return values(change);
   const element = h("div", {}, hint("Loading…"));

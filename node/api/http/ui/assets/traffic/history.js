@@ -122,7 +122,6 @@ export function historyCharts(page, service, { gateway = false, onHistory } = {}
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
     if (gap) remark = gap.text;
     else if (!CompleteSince && selectedDatacenter) remark = "The history of another datacenter requires read access to all services and nodes.";
-    else if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
     else if (UnreachableServers) remark = `The history of ${plural(UnreachableServers, "unreachable server")} is missing, so values may be too low.`;
     else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
     else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";

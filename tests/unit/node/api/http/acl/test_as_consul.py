@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from raftstate.acl.rules import parse_rules, without_empty_levels
-from raftstate.model.rows.acl import READ_ONLY_ID, READ_ONLY_NAME, Policy
+from raftstate.model.rows.acl import READ_ONLY_ID, READ_ONLY_NAME
 from raftstate.model.rows.new_defaults import KEY, NAMES_IGNORE_CASE, READ_ONLY_READS_ACLS
 from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.state import commands as c
 from raftstate.state.acl import policy_of
-from raftstate.state.levels import required_level
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import eventually
 from tests.support.state.log import Log
@@ -28,13 +27,6 @@ async def test_a_policys_name_may_have_one_slash(tmp_path: Path) -> None:
             assert await put(node, "/v1/kv/a", 1, token["SecretID"])
         for name in ("/kv", "a/b/c", "a//", "builtin/mine", READ_ONLY_NAME, "a/" + "b" * 127):
             assert (await ask(node, "PUT", "/v1/acl/policy", ROOT, json={"Name": name}))[0] == 400, name
-
-
-@pytest.mark.parametrize(("name", "key", "level"), [("a/b", "", 9), ("a/", "_lic", 9), ("a", "a/", 0)])
-def test_what_older_servers_apply_differently_needs_a_level(name: str, key: str, level: int) -> None:
-    policy = c.UpsertPolicy(Policy("id", name))
-    for command in (policy, c.Batch((c.BatchChange(policy),)), c.Txn((c.TxnKV("delete-tree", key),))):
-        assert required_level(command).level == level, command
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,6 @@ from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
 from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping
 from raftstate.state import commands as c
 from raftstate.state.config_entries import chain
-from raftstate.state.levels import KEY as LEVEL_KEY
-from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import eventually
@@ -212,19 +210,9 @@ async def test_invalid_thresholds_are_rejected(node: Node) -> None:
     assert shop(node).canary is None
 
 
-async def test_before_the_upgrade_is_finalized_a_rollout_starts_without_a_warm_up(node: Node) -> None:
-    (await node.backend.apply(c.KVSet(LEVEL_KEY, b"5"))).unwrap()
-    started = await start(node, "v2")
-    assert started["Status"]["WarmUp"] == "0s"
-    assert started["Status"]["ClientErrorMargin"] == "1.5x,25%"
-    assert "lictor upgrade -finalize" in started["Warnings"][0]
-    assert required_level(shop(node).command_for(shop(node).canary)).level == 5
-
-
-async def test_a_rollout_needs_level_6_and_survives_a_snapshot(node: Node) -> None:
+async def test_a_rollout_survives_a_snapshot(node: Node) -> None:
     await start(node, "v2")
     canary = shop(node).canary
-    assert required_level(shop(node).command_for(canary)).level == 6
     restored = StateMachine()
     with node.backend.machine.snapshot() as snapshot:
         restored.restore(snapshot)
