@@ -148,6 +148,7 @@ async def test_keys_are_removed_when_they_are_no_longer_needed(tmp_path: Path, s
         made = await store(node, servers)
         await presents(stream, made)
         await eventually(lambda: has_key(tmp_path, made))
+        await node.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
         await node.put("/v1/agent/service/deregister/edge")
         await eventually(lambda: not cached(tmp_path))
 
