@@ -1,10 +1,11 @@
 """The previous release's tests that cannot apply. Review this list with each release.
 
-A test of changed behavior belongs here only if the upgrade notes describe the change.
+A test of changed behavior belongs here only if the upgrade guide describes the change.
 """
 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
 _RETIRED_DEFAULT = "it turns off a default that now always applies"
+_OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
 
 EXCLUSIONS = {
     "agents/test_agent_returns.py::test_a_call_to_an_instance_deregistered_during_an_outage": _RETIRED_DEFAULT,
@@ -20,7 +21,7 @@ EXCLUSIONS = {
     "gateways/test_egress_deregistration.py": _RETIRED_DEFAULT,
     "upgrades/test_new_defaults.py": _RETIRED_DEFAULT,
     "local_cluster/test_impatient_user.py::test_down_deletes_only_the_certificates_that_nodes_of_0_12": (
-        "it needs running nodes of a release that is no longer supported"
+        _OLD_PROGRAM
     ),
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
@@ -31,11 +32,14 @@ EXCLUSIONS = {
     "telemetry/test_proxy_metrics_page.py::test_documented_metrics_match_exported_metrics": (
         "it compares the current source with the list of metrics that it imports from its own release"
     ),
+    "upgrades/test_external_authz_upgrade.py": _OLD_PROGRAM,
+    "upgrades/test_mixed_agents.py": _OLD_PROGRAM,
+    "upgrades/test_name_case.py": _OLD_PROGRAM,
     "upgrades/test_join_released.py": _IN_PROCESS,
     "upgrades/test_mixed_releases.py": _IN_PROCESS,
     "upgrades/test_peered_upgrade.py": "it waits for the agents to report its own version",
     "upgrades/test_rollback.py": _IN_PROCESS,
-    "upgrades/test_running_envoys.py": "it rolls back by two releases",
+    "upgrades/test_running_envoys.py": _OLD_PROGRAM,
     "upgrades/test_upgrade_preview.py": _IN_PROCESS,
 }
 """The reason for each file or test of ``tests/e2e``."""

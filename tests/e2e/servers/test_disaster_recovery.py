@@ -19,7 +19,7 @@ from node.config.trusted_network import VARIABLE
 from node.host.installation import LICTOR
 from node.security.tls import certificates
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.nodes.released import Release, released
+from tests.support.nodes.released import V0_5, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
@@ -240,14 +240,10 @@ def test_after_lictor_secure_a_client_follows_no_server_that_has_only_encrypt(tm
         assert {row["Node"] for row in site.api("a").get("/v1/catalog/nodes").json()} <= set(SERVERS)
 
 
-WITHOUT_HOST_RECORD = Release("936d49d4", 3, "0.5.0")
-"""It only writes the data that the current release then opens."""
-
-
 def test_the_first_server_of_0_5_0_keeps_its_edited_token_after_an_upgrade(tmp_path):
     with set_up_hosts(tmp_path, "first") as (host,):
         flags = f"{host.flags} -bind 127.0.0.1 -rpc-port {host.rpc_port}"
-        host.shell(f"PYTHONPATH={released(WITHOUT_HOST_RECORD)} lictor setup server {flags}")
+        host.shell(f"PYTHONPATH={released(V0_5)} lictor setup server {flags}")
         api = host.api(host.token("management"))
         assert api.get("/v1/agent/self").json()["Member"]["Tags"]["lictor"] == "0.5.0"
         accessor_id = api.get("/v1/acl/token/self").json()["AccessorID"]

@@ -55,7 +55,7 @@ class Server:
         return set(ALL_NAMES) - set(self.api.get("/v1/operator/new-defaults").json())
 
     def previewed(self) -> list[str]:
-        found = json.loads(self.run("upgrade", "-dry-run", "-json", "-from", PREVIOUS.reported_version))
+        found = json.loads(self.run("upgrade", "-dry-run", "-json", "-from", PREVIOUS.version))
         return [row["Name"] for row in found["Changes"] if row["Kind"] == "default"]
 
 

@@ -16,7 +16,6 @@ from typing import NamedTuple
 import pytest
 
 from cli.compiled import PACKAGES, ROOT
-from raftstate.model.levels import LEVEL
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.system.archives import unpack
 
@@ -27,34 +26,20 @@ class Release(NamedTuple):
     commit: str
     level: int
     """The highest feature level that its servers know."""
-    reported_version: str
-
-    @property
-    def version(self) -> str:
-        return self.reported_version
+    version: str
 
 
-V0_1 = Release("7c9ef9a", 0, "0.1.0")
-V0_2 = Release("0ee5e60", 0, "0.1.0")
-V0_3 = Release("f33bbde", 1, "0.1.0")
-V0_4 = Release("2a80d7ce", 2, "0.4.0")
 V0_5 = Release("936d49d4", 3, "0.5.0")
-V0_6 = Release("5f27a907", 4, "0.6.0")
-V0_7 = Release("f3b462af", 5, "0.7.0")
-V0_8 = Release("adf8c774", 6, "0.8.0")
-V0_9 = Release("39826727", 7, "0.9.0")
-V0_10 = Release("32b421d57", 8, "0.10.0")
-V0_11 = Release("6b23f5ef1", 9, "0.11.0")
 V0_12 = Release("7e15043c7", 9, "0.12.0")
+"""These two only write data that later releases must open."""
+V0_10 = Release("32b421d57", 8, "0.10.0")
+"""The newest release whose programs are rejected."""
 V0_13 = Release("59b8ca895", 9, "0.13.0")
 PREVIOUS = V0_13
-RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12, V0_13)
-"""The releases from which a rolling upgrade is tested, oldest first."""
-LOWER_LEVEL_RELEASES = tuple(release for release in RELEASES if release.level < LEVEL)
-"""Those from which an upgrade has to be finalized."""
+"""The release from which a rolling upgrade works."""
 
 
-def released(release: Release = RELEASES[-1]) -> Path:
+def released(release: Release = PREVIOUS) -> Path:
     """Return the directory of a release's packages, which all tests share. Skips the test if git lacks it."""
     tree = ROOT / "build" / "released" / release.commit
     if not tree.exists():
@@ -80,10 +65,6 @@ def _unpack(release: Release, directory: Path) -> None:
         pytest.skip(f"needs the commit {release.commit}, which this checkout lacks: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         unpack(archive, directory)
-    # Releases before 0.4.0 read their version from the package metadata, and must not find the current one.
-    metadata = directory / f"lictor-{release.reported_version}.dist-info" / "METADATA"
-    metadata.parent.mkdir()
-    metadata.write_text(f"Metadata-Version: 2.1\nName: lictor\nVersion: {release.reported_version}\n")
     # Compiled once, and not by each of the processes that start together.
     subprocess.run(command(directory, "-m", "compileall", "-q", str(directory)), check=True)
 

@@ -12,7 +12,7 @@ import pytest
 from raftstate.entries import KINDS
 from raftstate.entries.schema import type_info_of
 from raftstate.model.levels import LEVEL, level_required_by_keys
-from tests.support.nodes.released import RELEASES, command, released
+from tests.support.nodes.released import PREVIOUS, command, released
 
 SMALLEST_ENTRIES = """
 import json
@@ -52,6 +52,6 @@ def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level() -
     for kind, entry in current:
         level = max(KINDS[kind].level, level_required_by_keys(entry, type_info_of(KINDS[kind].schema)).level)
         if [kind, entry] in known:
-            assert level <= RELEASES[-1].level, (kind, entry)
+            assert level <= PREVIOUS.level, (kind, entry)
         else:
-            assert level == LEVEL > RELEASES[-1].level, f"declare the level of the new key in {kind}: {entry}"
+            assert level == LEVEL > PREVIOUS.level, f"declare the level of the new key in {kind}: {entry}"
