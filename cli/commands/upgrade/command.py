@@ -240,7 +240,7 @@ def _print_preview(found: Preview) -> None:
         echo(f"Note: {text}")
     for reason in found.unchecked:
         echo(one_line(f"Not everything was checked: {reason}"))
-    echo("Read the upgrade notes in CHANGELOG.md too: flags and configuration files cannot be checked from here.")
+    echo("Flags and configuration files cannot be checked from here, so also read docs/tasks/rolling-upgrade.md")
 
 
 def _print_plan(plan: Sequence[Member], command: Sequence[str], done: Container[str]) -> None:
