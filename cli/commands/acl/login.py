@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import socket
 import time
 import webbrowser
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -16,7 +17,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.output_files import write_secret
-from raftstate.model.values.address import parse_address
+from raftstate.model.values.address import host_port, parse_address
 
 if TYPE_CHECKING:
     from node.api.client.results import TokenRow
@@ -71,6 +72,7 @@ class _CallbackServer(HTTPServer):
     """Waits for the provider to redirect the browser back."""
 
     def __init__(self, host: str, port: int) -> None:
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _CallbackHandler)
         self.state = ""
         self.code = ""
@@ -127,7 +129,7 @@ def _login_with_oidc(args: Args, api: Api) -> TokenRow:
         method = args.text("method")
         auth_request = {
             "AuthMethod": method,
-            "RedirectURI": f"http://{host}:{server.server_port}{CALLBACK_PATH}",
+            "RedirectURI": f"http://{host_port(host, server.server_port)}{CALLBACK_PATH}",
             "ClientNonce": nonce,
             "Meta": args.pairs("meta"),
         }

@@ -16,6 +16,7 @@ from yarl import URL
 from cli.commands.acl import login
 from cli.errors import UsageError, UserFacingError
 from cli.main import run
+from node.host.ipv6 import HAS_IPV6
 from tests.support.api.acl import ROOT, ask, guarded
 from tests.support.api.http_api import Node
 from tests.support.trust.provider import CLIENT, SECRET, Provider, Signer, provider
@@ -94,10 +95,17 @@ def opens(idp: Provider, *, refused: bool = False) -> Any:
     return visit
 
 
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", pytest.param("[::1]", marks=pytest.mark.skipif(not HAS_IPV6, reason="needs IPv6"))]
+)
 async def test_browser_login(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unused_tcp_port: int, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    unused_tcp_port: int,
+    capsys: pytest.CaptureFixture[str],
+    host: str,
 ) -> None:
-    listen = f"127.0.0.1:{unused_tcp_port}"
+    listen = f"{host}:{unused_tcp_port}"
     async with provider() as idp, guarded(tmp_path) as node:
         config = {
             "OIDCDiscoveryURL": idp.url, "OIDCClientID": CLIENT, "OIDCClientSecret": SECRET,

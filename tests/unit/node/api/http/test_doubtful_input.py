@@ -125,3 +125,9 @@ async def test_fields_with_no_effect_are_accepted(tmp_path: Path) -> None:
         await node.put(
             "/v1/catalog/register", {"Node": "far", "Address": "far", "Check": {"Name": "up", "Shell": ""}}
         )
+
+
+async def test_the_end_of_a_new_peers_ipv6_address_is_not_its_port(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        text = await node.put("/v1/operator/raft/peer", params={"id": "server-9", "address": "::1:8300"}, status=400)
+    assert "in brackets" in text
