@@ -5,24 +5,14 @@ from __future__ import annotations
 import json
 import signal
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.errors import NoAgent, OutcomeUnknown, UsageError
 from cli.local.cluster.nodes import LocalNodes
 from cli.local.cluster.processes import PAUSED, RUNNING
-from cli.local.cluster.slowness import (
-    FULL_SPEED,
-    Slowness,
-    incoming_links,
-    read_slowness,
-    write_slowness,
-)
+from cli.local.cluster.slowness import FULL_SPEED, Slowness, incoming_links, read_slowness, write_slowness
 from node.host.stored_files import json_of, read_stored, read_stored_text
 from node.waiting import polls
-
-if TYPE_CHECKING:
-    pass
 
 READY_TIMEOUT_S = 40.0
 _HEAL = "Delete it, and run lictor cluster heal"

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from cli.api.local_nodes import is_listening
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
@@ -17,9 +16,6 @@ from cli.local.cluster.node_faults import FaultInjector
 from cli.local.cluster.processes import DEAD, RUNNING
 from node.api.client.liveness import pending_step
 from node.observability.liveness.verdict import servers_down
-
-if TYPE_CHECKING:
-    pass
 
 PROBE_WAIT_S = 0.8
 LEADER = "leader"

@@ -7,23 +7,13 @@ from collections.abc import Callable
 import msgspec
 
 from node.backend.acl.agent_tokens import AgentTokens
-from node.backend.acl.management_token import (
-    management_secret,
-)
-from node.backend.acl.tokens import (
-    NOT_FOUND,
-    Principal,
-    TokenResolver,
-    lookup_key,
-)
+from node.backend.acl.management_token import management_secret
+from node.backend.acl.tokens import NOT_FOUND, Principal, TokenResolver, lookup_key
 from node.backend.interface import Backend
 from node.backend.protocol.callers import SECRET_CHARS_MAX
 from node.config.settings import ClusterConfig
 from node.errors import Refused
-from raftstate.acl import (
-    ALLOW_ALL,
-    Authorizer,
-)
+from raftstate.acl import ALLOW_ALL, Authorizer
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 from raftstate.model.rows.acl import Grants
 

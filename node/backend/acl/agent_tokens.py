@@ -7,9 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.backend.acl.tokens import (
-    hash_secret,
-)
+from node.backend.acl.tokens import hash_secret
 from node.config.token_kinds import TOKEN_KINDS, token_kind
 from node.host.files import update_private
 from node.host.stored_files import json_of, read_stored

@@ -7,9 +7,7 @@ import uuid
 from collections.abc import Callable
 from pathlib import Path
 
-from node.backend.acl.tokens import (
-    hash_secret,
-)
+from node.backend.acl.tokens import hash_secret
 from node.config.settings import ClusterConfig
 from node.config.trusted_network import trusts_network
 from node.errors import PkiError

@@ -15,15 +15,7 @@ from msgspec.structs import replace
 from node.api.http.endpoints.agent_stats import stats_of
 from node.api.http.endpoints.liveness import judged_members
 from node.api.http.reads.reading import filtered
-from node.api.http.requests.context import (
-    AGENT_READ,
-    AGENT_WRITE,
-    FILTER,
-    OPERATOR_WRITE,
-    Context,
-    Routes,
-    by_path,
-)
+from node.api.http.requests.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_WRITE, Context, Routes, by_path
 from node.api.http.requests.errors import HttpError, NotFound, NotSupported
 from node.api.http.requests.options import path_part, read_options
 from node.api.http.requests.permit import may_read, operates_host, require_permissions
@@ -60,13 +52,7 @@ from node.observability.liveness.roster import LOOKUP_TIMEOUT_S, Roster, read_ro
 from node.observability.liveness.verdict import NodeState
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.acl import READ, WRITE
-from raftstate.model.rows.catalog import (
-    SERF_HEALTH,
-    VERSION_META,
-    Check,
-    Node,
-    is_agent_down,
-)
+from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META, Check, Node, is_agent_down
 from raftstate.model.values.address import host_port, partition_address
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire

@@ -13,27 +13,15 @@ from node.backend.selection.gateways import entries_of
 from node.backend.selection.proxy_settings import endpoints_of
 from node.observability.diagnosis.catalog.paths import REMOTE_SUBSET_INVALID
 from node.observability.diagnosis.collector import Collector
-from node.observability.diagnosis.collector.remote import (
-    hidden_instances,
-    remote_callees,
-)
+from node.observability.diagnosis.collector.remote import hidden_instances, remote_callees
 from node.observability.diagnosis.collector.targets import empty_subset, with_exclusion
 from node.observability.diagnosis.findings import Finding
-from node.observability.diagnosis.instances import (
-    InstanceStatus,
-    gateways_among,
-    instance_status,
-    proxied_id,
-)
+from node.observability.diagnosis.instances import InstanceStatus, gateways_among, instance_status, proxied_id
 from node.observability.traffic.egress import ExternalServices
 from raftstate.entries.destination import stored_destination
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint
-from raftstate.model.rows.catalog import (
-    KIND_CONNECT_PROXY,
-    InstanceHealth,
-    ServiceProxy,
-)
+from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, InstanceHealth, ServiceProxy
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import default_port_name, port_reference

@@ -7,9 +7,7 @@ import msgspec
 from node.backend.fairness.subtasks import gather
 from node.backend.protocol.reports import AgentProbeRequest
 from node.observability.diagnosis.collector import Collector
-from node.observability.diagnosis.collector.ends import (
-    Callees,
-)
+from node.observability.diagnosis.collector.ends import Callees
 from node.observability.diagnosis.path import Path
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.rows.ports import port_reference

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from node.observability.diagnosis.instances import (
-    InstanceStatus,
-)
+from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Share
 from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS

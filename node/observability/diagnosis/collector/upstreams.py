@@ -7,23 +7,12 @@ from collections.abc import Iterable, Sequence
 from node.backend.selection.proxy_mode import outbound_port
 from node.backend.selection.upstreams import resolve
 from node.observability.diagnosis.collector import Collector
-from node.observability.diagnosis.collector.ends import (
-    End,
-    defaults_of,
-)
-from node.observability.diagnosis.instances import (
-    proxied_id,
-)
+from node.observability.diagnosis.collector.ends import End, defaults_of
+from node.observability.diagnosis.instances import proxied_id
 from node.observability.traffic.snapshot import ProxyState
 from proxy.authz import compile_policy
 from proxy.clusters.settings import panic_threshold
-from raftstate.model.rows.catalog import (
-    CRITICAL,
-    InstanceHealth,
-    ServiceInstance,
-    ServiceProxy,
-    Upstream,
-)
+from raftstate.model.rows.catalog import CRITICAL, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.rows.intention import Intention
 from raftstate.model.values.identity import Identity
 

@@ -8,20 +8,9 @@ from typing import Any
 from node.backend.selection.named_ports import app_ports
 from node.backend.selection.proxy_settings import mode_of
 from node.observability.diagnosis.collector import Collector
-from node.observability.diagnosis.collector.ends import (
-    Callees,
-    End,
-    defaults_of,
-    instances_of,
-    rows_of,
-)
-from node.observability.diagnosis.collector.splits import (
-    Leg,
-    active_targets,
-)
-from node.observability.diagnosis.instances import (
-    InstanceStatus,
-)
+from node.observability.diagnosis.collector.ends import Callees, End, defaults_of, instances_of, rows_of
+from node.observability.diagnosis.collector.splits import Leg, active_targets
+from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Verdict
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.authz.client_cert import client_cert_header
@@ -77,11 +66,7 @@ class Verdicts:
         return caller, verdict
 
     async def _with_split(
-        self,
-        verdict: Verdict,
-        split: Leg,
-        callers: Sequence[InstanceStatus],
-        callees: Sequence[InstanceStatus],
+        self, verdict: Verdict, split: Leg, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
     ) -> Verdict:
         """Return a further split's verdict on the request, if its permissions say more than ``verdict`` does."""
         for target in split.targets:
