@@ -44,7 +44,7 @@ def decode_stored(path: Path, data: bytes, decode: Callable[[bytes], T], advice:
     """Decode a file's content. ``decode`` raises ValueError for a value that it rejects. Raises Damaged."""
     try:
         return decode(data)
-    except (ValueError, msgspec.DecodeError, RecursionError) as error:  # ValueError includes invalid UTF-8
+    except (ValueError, RecursionError) as error:  # ValueError includes msgspec's errors and invalid UTF-8
         raise Damaged(path, str(error), advice) from None
 
 

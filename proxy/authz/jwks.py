@@ -68,9 +68,10 @@ def signing_keys(document: Mapping[str, Any]) -> list[SigningKey]:
 def read_key_set(text: str) -> list[SigningKey]:
     """Parse a key set from JSON. Raises BadKeySet, NoSigningKey."""
     try:
-        return signing_keys(msgspec.json.decode(text, type=dict[str, Any]))
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+        document = msgspec.json.decode(text, type=dict[str, Any])
+    except (ValueError, RecursionError):
         raise BadKeySet("the key set is not a JSON object") from None
+    return signing_keys(document)
 
 
 def _signing_key(member: Any) -> SigningKey | None:

@@ -219,7 +219,7 @@ class UpdateStream:
                     can_resume = False
             except StreamError as error:
                 message = last_logged or f"lost the agent: {error}"
-            except (msgspec.DecodeError, ValueError) as error:
+            except (ValueError, RecursionError) as error:
                 message = f"cannot parse an update from the agent: {error}"
             if self.is_leaving and not can_resume:  # it would not learn of a denial, so its drain ends
                 self.is_leaving = False
@@ -261,7 +261,7 @@ class UpdateStream:
     def read(self, line: bytes) -> SidecarUpdate:
         """Decode an update, expanding a delta to whole sections.
 
-        Raises msgspec.DecodeError, or ValueError if a delta does not apply to the previous state.
+        Raises ValueError if it is malformed, or is a delta that does not apply to the previous state.
         """
         update = self._delta_decoder.apply_delta(self._decoder.decode(line))
         if update.upstreams is not None:

@@ -67,7 +67,7 @@ def rules_of(cni_args: str) -> Redirection:
         raise CniError(BAD_ENVIRONMENT, f"CNI_ARGS has no {ARGUMENT}: this plugin supports Nomad, not Kubernetes")
     try:
         settings = msgspec.json.decode(text, type=_Settings)
-    except (msgspec.MsgspecError, UnicodeError) as error:
+    except (ValueError, RecursionError) as error:
         raise CniError(BAD_CONFIGURATION, f"{ARGUMENT} is invalid: {error}") from None
     # Nomad sends -1 for a static port without `to`, or with `to = -1`. No packet has that port.
     inbound = [text for text in settings.exclude_inbound_ports or () if text != "-1"]
@@ -143,7 +143,7 @@ def _is_namespace(path: str) -> bool:
 def _read_network() -> dict[str, Any]:
     try:
         return msgspec.json.decode(sys.stdin.buffer.read(INPUT_BYTES_MAX) or b"{}", type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
+    except (ValueError, RecursionError) as error:
         raise CniError(BAD_JSON, f"the network configuration on stdin is invalid: {error}") from None
 
 

@@ -241,7 +241,7 @@ def read_rejected(body: bytes) -> tuple[int, str]:
     try:
         partial = msgspec.json.decode(body, type=_ExportResponse).partial_success if body else None
         return (max(0, int(partial.rejected_spans)), partial.error_message) if partial is not None else (0, "")
-    except (msgspec.DecodeError, ValueError):
+    except (ValueError, RecursionError):
         return 0, ""  # the body is malformed, so rely on the status
 
 

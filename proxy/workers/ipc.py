@@ -180,7 +180,7 @@ class Link:
             return self._decoder.decode(await self._reader.readexactly(length))
         except (asyncio.IncompleteReadError, ConnectionError):
             return None
-        except msgspec.DecodeError as error:
+        except (ValueError, RecursionError) as error:
             raise ProxyError(f"invalid message between the sidecar and its worker: {error}") from error
 
     async def flush(self) -> None:

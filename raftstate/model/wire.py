@@ -35,6 +35,7 @@ class Row(Wire, frozen=True, kw_only=True):
 
 
 T = TypeVar("T")
+D = TypeVar("D")
 
 
 def from_fields_of(kind: type[T], row: Any, **overrides: Any) -> T:
@@ -74,6 +75,14 @@ _msgpack_encoder = msgspec.msgpack.Encoder()
 def to_json(value: Any) -> bytes:
     """Encode a model value (or a container of them) as Consul-shaped JSON."""
     return _json_encoder.encode(value)
+
+
+def from_json_or(data: bytes | str | None, kind: type[T], default: D) -> T | D:
+    """Decode JSON into ``kind``. Return ``default`` if there is none, or if it is malformed."""
+    try:
+        return msgspec.json.decode(data, type=kind) if data else default
+    except (ValueError, RecursionError):
+        return default
 
 
 def to_msgpack(value: Any) -> bytes:

@@ -105,5 +105,5 @@ def encode_members(members: Members) -> bytes:
 
 
 def decode_members(data: bytes) -> Members:
-    """Decode the output of `encode_members`. Raises msgspec.MsgspecError."""
+    """Decode the output of `encode_members`. Raises ValueError."""
     return Members.of(msgspec.msgpack.decode(data, type=tuple[Member, ...])) if data else Members()

@@ -154,7 +154,7 @@ def decode_message(data: bytes) -> Message:
     """Parse a message from a peer. Raises BadMessage."""
     try:
         return _decoder.decode(data)
-    except (msgspec.MsgspecError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadMessage(
             f"raft peer sent a malformed message ({error}); upgrade the servers to the same version"
         ) from None

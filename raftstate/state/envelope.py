@@ -98,7 +98,7 @@ def decode_envelope(data: bytes) -> Envelope[Command]:
         envelope = _decoder().decode(data)
     except RecursionError:
         raise MalformedCommand(_TOO_DEEP) from None
-    except (msgspec.DecodeError, ValueError, TypeError, OverflowError) as error:
+    except (TypeError, OverflowError, ValueError) as error:
         raise MalformedCommand(f"not a command: {error}") from None
     _check_free_form(envelope.command)
     return envelope

@@ -139,7 +139,7 @@ class SnapshotDecoder:
             raise self._damaged("the header fails its checksum")
         try:
             self.header = msgspec.json.decode(bytes(buffer[_LEAD.size : end]), type=SnapshotHeader)
-        except msgspec.MsgspecError as error:
+        except (ValueError, RecursionError) as error:
             raise self._damaged(f"the header cannot be read: {error}") from error
         del buffer[: end + _CRC.size]
         return True

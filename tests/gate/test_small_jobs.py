@@ -52,6 +52,15 @@ JOBS = {
     "name a certificate's subject or issuer": Job(
         "node/host/x509.py", (r"AuthorityKeyIdentifier[(.]", r"NameAttribute\(\s*[\w.]*COMMON_NAME"), {}
     ),
+    # msgspec's own classes miss invalid UTF-8 and deep nesting. Catch ValueError and RecursionError instead.
+    "tell JSON's syntax errors from other damage": Job(
+        "node/config/input/json_text.py",
+        (r"msgspec\.DecodeError", r"msgspec\.MsgspecError"),
+        {
+            "raftstate/entries/extensions.py": "decides the result of a log entry",
+            "raftstate/state/replication.py": "decides the result of a log entry",
+        },
+    ),
     "try a lock": Job("node/host/directory_lock.py", ("LOCK_NB",), {}),
     "write Prometheus's text": Job("raftstate/model/values/prometheus.py", ("# TYPE ", "# HELP "), {}),
 }

@@ -190,7 +190,7 @@ def _pod_settings() -> PodSettings:
 
     try:
         return msgspec.json.decode(pod_variable(VARIABLE), type=PodSettings)
-    except msgspec.DecodeError as error:
+    except (ValueError, RecursionError) as error:
         raise CliError(f"{VARIABLE} is invalid: {error}") from None
 
 

@@ -12,7 +12,6 @@ chain's rules must not grow with the number of callers, because listeners are se
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import json
 import zlib
@@ -268,6 +267,6 @@ def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:
         if unpacker.unconsumed_tail:
             return None
         counter, rows = msgspec.json.decode(text, type=tuple[int, list[tuple[str, str, int, str]]])
-    except (binascii.Error, ValueError, zlib.error, msgspec.DecodeError):
+    except (zlib.error, ValueError, RecursionError):
         return None
     return (counter, rows) if len(rows) <= CHAINS_MAX else None

@@ -14,8 +14,6 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
-import msgspec
-
 from node.backend.acl.commands import list_permissions, reads_tree, required_permissions
 from node.backend.acl.permissions import ANY, Permission, denial_message
 from node.backend.acl.queries import query_spec
@@ -28,6 +26,7 @@ from node.errors import NotApproved, Refused
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.rows.catalog import Node, ServiceInstance, serves_gateway
 from raftstate.model.values.pods import SYNC_PREFIX
+from raftstate.model.wire import from_json_or
 from raftstate.state import commands as c
 
 EVENTS = "_lictor/events/"
@@ -242,10 +241,7 @@ async def _required_permissions(command: Any, stored: StoredRows) -> list[Permis
 
 def event_name(value: bytes) -> str:
     """Return the name of a stored user event."""
-    try:
-        return str(msgspec.json.decode(value, type=dict[str, Any]).get("Name", ""))
-    except msgspec.MsgspecError:
-        return ""
+    return str(from_json_or(value, dict[str, Any], {}).get("Name", ""))
 
 
 def _is_own_registration(command: Any, node: str) -> bool:

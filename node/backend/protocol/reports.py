@@ -419,5 +419,5 @@ def read(data: Any, kind: type[T]) -> T:
     """Decode an RPC parameter from MessagePack. Raises BadRequest."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
-    except (TypeError, msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+    except (TypeError, ValueError, RecursionError) as error:
         raise BadRequest(f"malformed parameter: {error}") from None

@@ -6,12 +6,10 @@ reuse their indexes. So the state records each such *rollback*, and backups carr
 
 from __future__ import annotations
 
-import msgspec
-
 from node.backend.protocol.declarations import Callers, Need, OperatorRpc, Retry, Spec
 from raftstate.acl import WRITE
 from raftstate.model.rows.kv import INTERNAL_PREFIX
-from raftstate.model.wire import Wire
+from raftstate.model.wire import Wire, from_json_or
 
 ROLLBACKS_KEY = INTERNAL_PREFIX + "rollbacks"
 """Has the rollbacks in JSON. Every release can store that, so it needs no feature level."""
@@ -45,10 +43,7 @@ class GetRollbacks(OperatorRpc[Rollbacks], frozen=True):
 
 def decode_rollbacks(value: bytes | None) -> tuple[Rollback, ...]:
     """Return the rollbacks in a value of `ROLLBACKS_KEY`."""
-    try:
-        return msgspec.json.decode(value or b"[]", type=tuple[Rollback, ...])
-    except msgspec.DecodeError:
-        return ()
+    return from_json_or(value, tuple[Rollback, ...], ())
 
 
 def last_common_index(backup: Rollbacks, backup_index: int, current: Rollbacks) -> int | None:

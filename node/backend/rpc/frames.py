@@ -147,5 +147,5 @@ def decode_frame(body: bytes | bytearray) -> Frame:
     """Reverse `serialize_frame`. Raises BadFrame."""
     try:
         return _decoder.decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadFrame(f"malformed frame ({error}): both ends must run the same version") from None

@@ -134,7 +134,7 @@ def decode(data: bytes, kind: type[T], what: str) -> T:
         return msgspec.json.decode(data, type=kind)
     except msgspec.ValidationError as error:
         raise AutoJoinError(f"{what} has an unexpected format: {error}") from None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except (ValueError, RecursionError):
         raise AutoJoinError(f"{what} is not valid JSON") from None
 
 

@@ -200,7 +200,7 @@ class ConsulFallback:
         try:
             value = _normalized(msgspec.json.decode(response.body))
             return None if value is None else msgspec.convert(value, kind)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        except (ValueError, RecursionError) as error:
             raise NodeError(f"{self._address}{path} did not respond as a Consul agent does: {error}") from None
 
 

@@ -197,7 +197,7 @@ def import_reply(query: QueryRequest, source: str, data: bytes) -> QueryReply:
         if len(items or ()) > ROWS_MAX:
             raise ValueError(f"it has more than {ROWS_MAX} rows")
         value = msgspec.msgpack.decode(reply.value, type=value_type)
-    except (msgspec.MsgspecError, RecursionError) as error:
+    except RecursionError as error:
         raise ValueError(str(error)) from None
     if not (0 < reply.index <= INDEX_MAX and 0 <= reply.applied_index <= INDEX_MAX):
         raise ValueError("its index is out of range")

@@ -41,7 +41,7 @@ def decode_write(data: bytes | msgspec.Raw) -> GlobalWrite:
     """Decode a command. Raises BadRequest."""
     try:
         command: GlobalWrite = _decoder.decode(data)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadRequest(f"malformed command: {error}") from None
     return command
 

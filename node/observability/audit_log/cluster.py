@@ -56,7 +56,7 @@ class ClusterAuditLog:
         async def ask(name: str, result: Awaitable[T]) -> T:
             try:
                 return await asyncio.wait_for(result, timeout_s)
-            except (NodeError, TimeoutError, msgspec.MsgspecError) as error:
+            except (NodeError, TimeoutError, ValueError, RecursionError) as error:
                 return empty(ServerStatus(name, unreachable=str(error) or "timed out"))
 
         others = (ask(names.get(id, id), other(id, address)) for id, address in self._other_servers())

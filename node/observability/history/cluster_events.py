@@ -26,7 +26,7 @@ def reserved_key_changes(row: KVEntry | None) -> list[RowChange]:
     """Return the events that the write of a reserved key has recorded."""
     if row is None:
         return []
-    with suppress(msgspec.DecodeError):
+    with suppress(ValueError, RecursionError):
         if row.key == ELECTION_KEY:
             return list(_election_changes(msgspec.json.decode(row.value or b"", type=Election)))
         if row.key.startswith(EVENTS_PREFIX):

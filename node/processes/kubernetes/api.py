@@ -79,7 +79,7 @@ class _Status(Fields, frozen=True):
 def _decode(data: bytes | msgspec.Raw, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
-    except msgspec.DecodeError as error:
+    except (ValueError, RecursionError) as error:
         raise KubernetesError(f"the Kubernetes API server sent an unexpected response: {error}") from None
 
 

@@ -88,7 +88,7 @@ async def _handle(kubernetes: Kubernetes, injection: Injection, request: web.Req
         review = msgspec.json.decode(await request.read())
         labels = await _namespace_labels(kubernetes, review["request"]["namespace"])
         response = admit(review, injection, labels)
-    except (msgspec.DecodeError, LookupError, TypeError, AttributeError):
+    except (LookupError, TypeError, AttributeError, ValueError, RecursionError):
         raise web.HTTPBadRequest(text="expected an AdmissionReview of a pod") from None
     return web.Response(body=msgspec.json.encode(response), content_type="application/json")
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
-import msgspec
-
 from node.processes.kubernetes.annotations import SERVICE_ANNOTATION
 from node.processes.kubernetes.objects import ContainerStatus, EndpointSlice, Pod
 from node.processes.kubernetes.pod_settings import INIT_CONTAINER, VARIABLE, PodSettings
 from raftstate.model.rows.kubernetes import KubernetesCluster
 from raftstate.model.values.pod_identity import Account
 from raftstate.model.values.pods import PODS_WARNING, SIDECAR_CONTAINER
+from raftstate.model.wire import from_json_or
 
 MESSAGE_CHARS_MAX = 300
 
@@ -28,12 +27,7 @@ _STARTING = ("PodInitializing", "ContainerCreating")
 def settings_of(pod: Pod) -> PodSettings | None:
     """Return what a pod's sidecar was started with; None if the pod has only the label."""
     variables = (item for own in pod.spec.init_containers if own.name == SIDECAR_CONTAINER for item in own.env)
-    try:
-        return msgspec.json.decode(
-            next((item.value for item in variables if item.name == VARIABLE), ""), type=PodSettings
-        )
-    except msgspec.DecodeError:
-        return None
+    return from_json_or(next((item.value for item in variables if item.name == VARIABLE), ""), PodSettings, None)
 
 
 def has_ended(pod: Pod) -> bool:

@@ -83,7 +83,7 @@ async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | N
     try:
         definition = msgspec.json.decode(encoded, type=CheckDefinition)
         probe = None if definition.args else probe_for(definition, resolve)
-    except (msgspec.DecodeError, ValueError) as error:
+    except (ValueError, RecursionError) as error:
         return ProbeResult(CRITICAL, f"the sidecar cannot run this check: {error}")
     if probe is None:
         return ProbeResult(CRITICAL, "the sidecar runs only HTTP, gRPC, H2PING, TCP and UDP checks")

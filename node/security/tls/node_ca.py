@@ -122,7 +122,7 @@ class NodeCa(msgspec.Struct, frozen=True):
             raise NeedsJoinKey
         try:
             return msgspec.json.decode(unseal(data, KeyRing(join_key), NODE_CA_NAME) if join_key else data, type=cls)
-        except msgspec.MsgspecError as error:
+        except (ValueError, RecursionError) as error:
             raise PkiError(f"the node CA in the replicated state cannot be read: {error}") from None
 
     @classmethod

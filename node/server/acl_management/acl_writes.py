@@ -56,7 +56,7 @@ def decode_write(request: WriteAcl, secrets: TokenSecrets) -> AclCommand:
     """Return the command to write. Raises BadRequest."""
     try:
         command: AclCommand = _decoder.decode(request.command)
-    except (msgspec.MsgspecError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadRequest(f"acl.write: not an ACL command: {error}") from None
     return _with_secret(command, request.secret, secrets) if request.secret else command
 

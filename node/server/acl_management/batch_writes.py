@@ -42,7 +42,7 @@ def writes_reserved_key(encoded: bytes | msgspec.Raw) -> bool:
         return False
     try:
         command = _kv_decoder.decode(encoded)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+    except (ValueError, RecursionError):
         return False  # it is not a KV write
     parts = command.ops if isinstance(command, c.Txn) else [command]
     parts = [change.command for change in command.changes] if isinstance(command, c.Batch) else parts
@@ -53,7 +53,7 @@ def decode_batch(request: WriteBatch) -> c.Batch:
     """Return the batch to write. Raises BadRequest."""
     try:
         return _decoder.decode(request.command)
-    except (msgspec.MsgspecError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadRequest(f"{request.spec.name}: not a batch: {error}") from None
 
 

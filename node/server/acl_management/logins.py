@@ -8,7 +8,6 @@ parameter, encrypted with the cluster key, so one server can finish a login that
 from __future__ import annotations
 
 import base64
-import binascii
 import datetime
 import hmac
 import json
@@ -230,7 +229,7 @@ class Logins:
         try:
             data = base64.urlsafe_b64decode(state + "=" * (-len(state) % 4))
             return msgspec.json.decode(self._secrets.decrypt(_STATE, data), type=_State)
-        except (binascii.Error, ValueError, msgspec.MsgspecError):
+        except (ValueError, RecursionError):
             return None
 
     async def _create_token(

@@ -23,7 +23,7 @@ def decode_command(data: msgspec.Raw) -> Any:
     """Parse a command. Raises BadRequest."""
     try:
         return _commands.decode(data)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadRequest(f"malformed command: {error}") from None
 
 

@@ -82,7 +82,7 @@ class LockDelayTimers:
 def _locked_keys(encoded: msgspec.Raw) -> list[str]:
     try:
         command = _locking_commands.decode(encoded)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+    except (ValueError, RecursionError):
         return []  # the state machine reports what is malformed
     if isinstance(command, c.KVLock):
         return [command.key]

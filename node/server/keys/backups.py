@@ -6,7 +6,7 @@ import base64
 import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
 import msgspec
@@ -24,6 +24,7 @@ from node.backend.protocol.key_rpcs import (
 from node.errors import NodeError
 from node.server.backend.actions import Actions
 from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.model.wire import from_json_or
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command, KVSet
 from raftstate.state.store import Store
@@ -98,7 +99,5 @@ class Backups:
         }
 
     def _read(self, key: str, kind: type[T]) -> T | None:
-        if (row := self._store().kv.rows.get(key)) is not None:
-            with suppress(msgspec.DecodeError):
-                return msgspec.json.decode(row.value or b"", type=kind)
-        return None
+        row = self._store().kv.rows.get(key)
+        return from_json_or(row.value if row else None, kind, None)

@@ -10,6 +10,7 @@ import msgspec
 from node.backend.protocol.lineage import Lineage, of_state
 from node.backend.protocol.rollbacks import ROLLBACKS_KEY, ROLLBACKS_MAX, Rollback, decode_rollbacks
 from raftstate.model.rows.kv import LINEAGE_KEY
+from raftstate.model.wire import from_json_or
 from raftstate.state.commands import KVSet
 from raftstate.state.store import Store
 
@@ -59,7 +60,4 @@ def storing_rollbacks(rollbacks: tuple[Rollback, ...]) -> KVSet:
 
 @lru_cache(maxsize=4)
 def _decoded(value: bytes) -> Record:
-    try:
-        return msgspec.json.decode(value, type=Record)
-    except msgspec.DecodeError:  # up to 0.10.0, a client could write this key
-        return Record()
+    return from_json_or(value, Record, Record())  # up to 0.10.0, a client could write this key

@@ -15,6 +15,7 @@ from node.backend.protocol.consensus_rpcs import BeginRepair, RepairRecord
 from node.server.backend.actions import Actions
 from node.server.membership.lost_votes import LostVotes
 from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.model.wire import from_json_or
 from raftstate.raft.membership import Members
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, KVSet
@@ -31,10 +32,7 @@ TURN_S = 600.0
 def recent_repairs(store: Store, now: float) -> list[RepairRecord]:
     """Return each server's last repair, if it began within the last day."""
     row = store.kv.rows.get(KEY)
-    try:
-        records = msgspec.json.decode(row.value, type=list[RepairRecord]) if row is not None and row.value else []
-    except msgspec.DecodeError:
-        return []
+    records = from_json_or(row.value if row else None, list[RepairRecord], [])
     return [record for record in records if abs(now - record.time) < REPORTED_S]
 
 

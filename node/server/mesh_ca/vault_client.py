@@ -76,7 +76,7 @@ class VaultError(Refused):
 
     def __init__(self, url: str, error: BadStatus) -> None:
         details = ""
-        with suppress(msgspec.MsgspecError, KeyError, TypeError, ValueError):
+        with suppress(KeyError, TypeError, ValueError, RecursionError):
             details = " ".join(" ".join(msgspec.json.decode(error.body)["errors"]).split())[:300]
         super().__init__(
             f"{url} responded with {error.status}: {details}" if details else str(error), http_status=502

@@ -103,7 +103,7 @@ class MigrationHandlers:
         """See `WriteMigration`."""
         try:
             command = msgspec.msgpack.decode(rpc.command, type=MigrationCommand)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        except (ValueError, RecursionError) as error:
             raise BadRequest(f"not a command of a migration: {error}") from None
         if isinstance(command, MirrorToken) and command.token is not None and rpc.secret:
             sealed = self._secrets.seal(command.token.accessor_id, rpc.secret)
@@ -116,7 +116,7 @@ class MigrationHandlers:
     def _seal_access(self, access: str) -> bytes:
         try:
             msgspec.json.decode(access, type=rpcs.MigrationAccess)
-        except (msgspec.MsgspecError, RecursionError):
+        except (ValueError, RecursionError):
             raise BadRequest("the credentials for Consul's servers have an unknown format") from None
         return self._secrets.seal(MIGRATION_NAME, access)
 

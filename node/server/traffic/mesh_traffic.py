@@ -434,7 +434,7 @@ class MeshTraffic:
         try:
             body = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True))
             return msgspec.msgpack.decode(await self._call_server(node, address, body, wait_s), type=kind)
-        except (NodeError, msgspec.MsgspecError) as error:
+        except (NodeError, ValueError, RecursionError) as error:
             log.debug("server: %s did not respond to %s: %s", node, rpc.spec.name, error)
             return None
 

@@ -63,6 +63,6 @@ async def _relay(ctx: Context, request: web.Request, kind: type[OperatorRpc[Any]
     body = await read_body(request, ctx.options.body_bytes_max)
     try:
         rpc = msgspec.msgpack.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise BadRequest(f"Request decode failed: {error}") from None
     return json_response(await call_operator(ctx.backend, rpc))

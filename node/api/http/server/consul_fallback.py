@@ -112,7 +112,7 @@ def _require_one_datacenter(transaction: bytes, datacenter: str) -> None:
     """Reject a transaction with a row of another datacenter, which Consul would store in this one."""
     try:
         values = msgspec.json.decode(transaction, type=list[Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise HttpError(400, f"Request decode failed: {error}") from None
     for _ in range(2):  # from the operations to their verbs, and from those to their rows
         values = _fields_named(values, ("node", "service"))
@@ -132,7 +132,7 @@ def _with_datacenter(body: bytes, datacenter: str) -> bytes:
         fields = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
         keys = [key for key in fields if key.lower() == "datacenter"]  # Consul ignores the case of field names
         names = [msgspec.json.decode(fields.pop(key), type=str | None) for key in keys]
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise HttpError(400, f"Request decode failed: {error}") from None
     for name in names:
         if name and name.lower() != datacenter.lower():

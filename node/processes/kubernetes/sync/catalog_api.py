@@ -59,7 +59,7 @@ class Catalog:
         content, index = await self._request("GET", read.path, None, dict(read.params) | params)
         try:
             return msgspec.json.decode(content, type=kind), index
-        except msgspec.DecodeError as error:
+        except (ValueError, RecursionError) as error:
             raise IntegrationError(f"cannot parse {read.path}: {error}") from None
 
     async def transact(self, operations: Sequence[Body]) -> None:

@@ -73,7 +73,7 @@ class Registrations:
                     self._deliver(listing := _list(api, listing.hash))
                     if not listing.is_complete:
                         break  # a better token may have appeared
-            except (UserFacingError, OSError, msgspec.DecodeError) as error:
+            except (UserFacingError, OSError, ValueError, RecursionError) as error:
                 if self._last is None and (isinstance(error, _AgentTooOld) or time.monotonic() > self._deadline):
                     self._put(error if isinstance(error, UserFacingError) else SidecarError(str(error)))
                     return
