@@ -209,7 +209,7 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
         )
     except PkiError as error:
         return Finding("certificate", FAILED, str(error))
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion) as error:
         text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
         return Finding("certificate", FAILED, text, create_command)
     renew = (
@@ -233,10 +233,11 @@ def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
     if os.path.exists(key_file) and not os.access(key_file, os.R_OK):
         return Finding("HTTPS", SKIPPED, f"{key_file} cannot be read", "run this as root")
     try:
-        pair = https_key_pair(node)
+        certificate = x509.load_pem_x509_certificate(https_key_pair(node).certificate)
     except PkiError as error:
         return Finding("HTTPS", FAILED, str(error))
-    certificate = x509.load_pem_x509_certificate(pair.certificate)
+    except (ValueError, x509.InvalidVersion) as error:
+        return Finding("HTTPS", FAILED, f"{cert_file} is damaged ({error})", "replace it, then: lictor reload")
     advice = "see the agent's log" if node.renews_https_certificate else "renew it, then: lictor reload"
     return _validity(certificate, "HTTPS", cert_file, advice, now)
 

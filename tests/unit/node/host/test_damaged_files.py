@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import logging
 from collections.abc import Callable, Iterator
@@ -28,9 +29,10 @@ from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.protocol.lineage import KnownLineage
 from node.config.local_cluster import node_tables
 from node.config.state_ownership import certified_name, store_certified_name
-from node.errors import NodeError
+from node.errors import NodeError, PkiError
 from node.host.host_tokens import DNS, read_token, token_path
 from node.host.join_addresses import read_join_addresses, save_join_addresses
+from node.security.tls.certificates import create_node_ca, load_ca
 from node.security.tls.https import https_context
 from node.server.membership.forced_recovery import RECOVERY_FILE, read_recovery
 from node.server.membership.rejoin import JOIN, Marker, RejoinMarker
@@ -201,3 +203,14 @@ def test_an_agent_starts_without_its_damaged_https_certificate(
         caplog.clear()
         https_context(node)
         assert file in caplog.text
+
+
+@pytest.mark.parametrize(("name", "offset"), [("ca.pem", 12), ("ca-key.pem", 50)], ids=["version", "private part"])
+def test_a_ca_that_only_openssl_can_read_is_named(tmp_path: Path, name: str, offset: int) -> None:
+    files = create_node_ca(tmp_path)
+    first, *body, last = (tmp_path / name).read_bytes().splitlines(True)
+    data = bytearray(base64.b64decode(b"".join(body)))
+    data[offset] ^= 16
+    (tmp_path / name).write_bytes(first + base64.encodebytes(data) + last)
+    with pytest.raises(PkiError, match=f"{name}.* is damaged: copy both again"):
+        load_ca(files)
