@@ -199,7 +199,7 @@ def unreplicated_status(datacenter: str) -> ReplicationStatus:
         "PrimaryDatacenter": datacenter.lower(),
         "Epoch": 0,
         "ReplicatedIndex": 0,
-        "LagMs": None,
+        "LagMs": 0,
         "LastSuccess": "",
         "LastError": "",
         "LastErrorMessage": "",
