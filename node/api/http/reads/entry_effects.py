@@ -35,7 +35,8 @@ async def entry_change(proposal: Proposal, datacenter: str) -> EntryChange:
 
 def hidden_gateway_effects(ctx: Context, proposal: Proposal) -> Iterator[Effect]:
     """Yield a row for each changed gateway whose stored entries the token cannot read, and so cannot compare."""
-    before, after = proposal.entries_before, proposal.entries_after
+    before = proposal.entries_before
+    after = proposal.entries_after
     keys = [] if before is after else [key for key in {*before, *after} if before.get(key) != after.get(key)]
     terminating = {name for kind, name in keys if kind == TERMINATING_GATEWAY.name}
     for name in sorted(gateways_of(keys, before, after) | terminating):

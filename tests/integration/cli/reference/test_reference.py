@@ -66,8 +66,8 @@ def test_the_help_shows_every_flag_and_a_valid_example(name: str) -> None:
     parse(command, name, typed)
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_a_command_runs_its_function_with_all_decorators(name: str) -> None:
-    run = COMMANDS[name].run
-    named = getattr(sys.modules[run.__module__], run.__name__, run)
-    assert named is run, "what decorates the function as well belongs below commands.add"
+def test_each_command_runs_its_function_with_all_decorators() -> None:
+    for name, command in COMMANDS.items():
+        run = command.run
+        named = getattr(sys.modules[run.__module__], run.__name__, run)
+        assert named is run, f"{name}: what decorates the function as well belongs below commands.add"

@@ -306,7 +306,7 @@ GATEWAYS = (
     ),
     Deliberate(
         "`health/ingress` also lists API gateways, and ignores `?tag`. With a tag, Consul lists the service itself.",
-        "Both kinds of gateway lead to the service.",
+        "Both kinds of gateway route to the service.",
     ),
 )
 
@@ -391,7 +391,7 @@ ENTRIES = (
     ),
     Deliberate(
         "An ingress listener may have another protocol than its service.",
-        "The proxies support that. `lictor config write` warns if an HTTP listener leads to a `tcp` service.",
+        "The proxies support that. `lictor config write` warns if an HTTP listener routes to a `tcp` service.",
         _ENTRY_WRITES,
         entries.verdict_if(entries.has_other_protocol),
     ),

@@ -134,7 +134,7 @@ DELIBERATE = (
     Deliberate(
         "Checks never present a certificate that Lictor issued, such as that of `auto_encrypt`. A check that a "
         "sidecar runs presents none.",
-        "Whoever may register a check could otherwise send requests as the node.",
+        "Anyone who may register a check could otherwise send requests as the node.",
     ),
     Deliberate(
         "In the packages, a check fails if the server offers only old ciphers, such as `ECDHE-RSA-AES128-SHA`.",

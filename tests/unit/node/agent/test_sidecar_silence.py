@@ -124,6 +124,7 @@ async def test_a_connected_sidecar_stays_healthy_when_its_service_is_registered_
 @pytest.mark.parametrize("gone", ["echo-server-1", SIDECAR])
 async def test_the_last_line_reports_the_deregistration(tmp_path: Path, gone: str) -> None:
     async with serving(tmp_path) as node:
+        await node.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
         await register(node)
         stream = await opened(node)
         first = json.loads(await stream.content.readline())

@@ -22,6 +22,7 @@ async def opened(node: Node, pid: str, http_status: int = 200, **headers: str) -
 
 async def test_the_replaced_process_loses_its_stream_and_keeps_following_updates(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
+        await node.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
         await register(node)
         old = await opened(node, "1")
         seen: list[str] = []
