@@ -8,7 +8,9 @@ from cli.commands.upgrade.changes import PREVIOUS_RELEASE
 from cli.errors import CliError
 from cli.terminal.output import name_list
 
+_ALIVE = 1
 _LEFT = 3
+_IF_GONE = "If those that have failed will not return, remove them with lictor force-leave. "
 _REMEDY = (
     "Nothing was changed. Stop the proxies, agents and servers; install this release; then start them all. "
     "See docs/tasks/rolling-upgrade.md#upgrade-from-an-older-release"
@@ -24,9 +26,10 @@ def require_previous_release(api: Api, since: str = "") -> None:
     if since and _is_too_old(since):
         raise CliError(f"{requirement}, but -from names {since}. {_REMEDY}")
     members = [row for row in api.agent.members().rows() if row["Status"] != _LEFT]
-    old = sorted(f"{row['Name']} ({version_of(row)})" for row in members if _is_too_old(version_of(row)))
-    if old:
-        raise CliError(f"{requirement}, but these members are older: {name_list(old)}. {_REMEDY}")
+    if old := [row for row in members if _is_too_old(version_of(row))]:
+        names = name_list(sorted(f"{row['Name']} ({version_of(row)})" for row in old))
+        if_gone = _IF_GONE if any(row["Status"] != _ALIVE for row in old) else ""
+        raise CliError(f"{requirement}, but these members are older: {names}. {if_gone}{_REMEDY}")
 
 
 def _is_too_old(version: str) -> bool:

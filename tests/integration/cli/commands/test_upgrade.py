@@ -201,7 +201,9 @@ def test_nothing_happens_beside_a_member_older_than_the_previous_release(
     cluster.silent = {"web"} if has_failed else set()
     assert run(fake, *words) == 1
     out, err = capsys.readouterr()
-    assert f"these members are older: web ({old}). Nothing was changed. Stop the proxies, agents and servers" in err
+    assert f"these members are older: web ({old}). " in err
+    assert "Nothing was changed. Stop the proxies, agents and servers" in err
+    assert ("lictor force-leave" in err) == has_failed
     assert (out, list(Path().iterdir())) == ("", [])
 
 
