@@ -6,14 +6,20 @@ of these releases have fewer fields.
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from node.backend.protocol.wire import Heartbeat, HeartbeatReply, decode, encode
 from node.errors import NodeError
+from raftstate.model.rows.catalog import VERSION_META, Node
 
 HEARTBEAT_FIELDS_MIN = 4
 REPLY_FIELDS_MIN = 18
+REJECTED_OUTPUT = "Agent rejected or not live: it last ran Lictor 0.10.0 or older, which the servers reject"
+"""The output of such a node's ``serfHealth`` check, once the leader has failed it."""
 _EMPTY_HEARTBEAT = encode(True)
+_OLD_VERSION = re.compile(r"0\.(\d|10)\.")
 
 
 class RejectedRelease(NodeError):
@@ -26,6 +32,11 @@ def too_old(node: str) -> str:
         f"{node} runs Lictor 0.10.0 or older, which cannot work with this release: stop it and its proxies, "
         "upgrade them, and start them again"
     )
+
+
+def last_ran_old_release(node: Node) -> bool:
+    """Whether the version that a node has last reported is one that is rejected."""
+    return _OLD_VERSION.match(node.meta.get(VERSION_META, "")) is not None
 
 
 def parse_heartbeat(node: str, body: bytes) -> Heartbeat:

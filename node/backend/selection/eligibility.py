@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import TypeVar
 
+from node.backend.protocol.old_releases import last_ran_old_release
 from raftstate.model.rows.catalog import (
     CRITICAL,
     ENVOY_DRAIN_REASON,
@@ -55,7 +56,7 @@ def eligibility(row: InstanceHealth, *, only_passing: bool = False, uses_failing
         return Eligibility.HEALTHY
     of_app = {check.status for check in row.checks if check.status != PASSING and _tests_app(check)}
     weight = weights.warning if WARNING in of_app else weights.passing
-    if row.in_maintenance() or weight <= 0:
+    if row.in_maintenance() or weight <= 0 or _is_rejected(row):
         return Eligibility.NEVER
     if uses_failing or of_app.isdisjoint(failures) or _reruns_no_checks(row):
         return Eligibility.LAST_RESORT
@@ -67,6 +68,12 @@ def most_eligible(rated: Iterable[tuple[T, Eligibility]]) -> list[T]:
     pairs = [(item, rating) for item, rating in rated if rating is not Eligibility.NEVER]
     best = max((rating for _, rating in pairs), default=None)
     return [item for item, rating in pairs if rating is best]
+
+
+def _is_rejected(row: InstanceHealth) -> bool:
+    """Whether the servers reject an instance's agent. Its sidecar then never learns of a new denial."""
+    has_failed = any(check.check_id == SERF_HEALTH and check.status == CRITICAL for check in row.checks)
+    return has_failed and last_ran_old_release(row.node)
 
 
 def _reruns_no_checks(row: InstanceHealth) -> bool:

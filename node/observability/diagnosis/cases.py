@@ -54,6 +54,7 @@ class Case(StrEnum):
     NO_TOKEN = "no-token"  # noqa: S105 - a reason code
     SILENT = "silent"
     LOCAL_SILENT = "local-silent"
+    OLD_RELEASE = "old-release"
     OTHER_PORT = "other-port"
 
     # Which intention denies the calls

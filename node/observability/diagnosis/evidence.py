@@ -138,6 +138,8 @@ class Evidence:
     load: Load = field(default_factory=Load)
     checks: Sequence[Check] = ()
     """The critical checks and the node warnings."""
+    rejected_nodes: frozenset[str] = frozenset()
+    """The failed nodes that last ran a release which the servers reject."""
     awaited_agents: Sequence[str] = ()
     """The nodes that still pass, although they have not reported to the rebuilt cluster."""
     services: frozenset[str] = frozenset()

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from node.backend.interface import Backend
 from node.backend.protocol.consensus_rpcs import BANNED, ProbedServer, ServerState, StrayServer
 from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.old_releases import too_old
 from node.backend.protocol.operator_rpcs import GetKnownServers
 from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
@@ -38,11 +39,14 @@ class ServerProbes:
         backend: Backend,
         strays: Callable[[], Sequence[StrayServer]],
         refusal_reasons: Callable[[], Mapping[str, str]],
+        old_servers: Container[str] = (),
     ) -> None:
         """``strays`` returns the servers that this node knows to belong to another cluster.
 
         ``refusal_reasons`` returns why a client agent does not follow some servers, by address.
+        ``old_servers``: the names of those that this node currently rejects for their release.
         """
+        self._old_servers = old_servers
         self._refusal_reasons = refusal_reasons
         self._strays = strays
         self._config = config
@@ -96,11 +100,15 @@ class ServerProbes:
         return [
             replace(
                 server,
+                error=too_old(server.node) if self._is_too_old(server) else server.error,
                 in_other_cluster=server.address in foreign,
                 objection=str(refusal_reasons.get(server.address, "")),
             )
             for server in servers
         ]
+
+    def _is_too_old(self, server: ProbedServer) -> bool:
+        return server.state is ServerState.HAS_LEADER and server.node in self._old_servers
 
     async def watch_for_expulsion(self, on_change: Callable[[str], None]) -> None:
         """Report that this server was expelled, or "" once that is no longer so. Runs forever."""

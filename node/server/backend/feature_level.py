@@ -84,6 +84,8 @@ class FeatureLevel:
         self._counted_at = time.monotonic()
         """When this server started, or last saw the hold change."""
         self._counted_hold_s: int | None = None
+        self.old_servers: set[str] = set()
+        """The servers that were last rejected for being below `OLDEST_LEVEL`."""
 
     @property
     def _store(self) -> Store:
@@ -123,7 +125,9 @@ class FeatureLevel:
     def rejection_reason(self, server: str, supported: int) -> str:
         """Return why a server that supports only this level may not take part, or ""."""
         if supported < OLDEST_LEVEL:
+            self.old_servers.add(server)
             return too_old(server)
+        self.old_servers.discard(server)
         if supported >= self.current:
             return ""
         return (

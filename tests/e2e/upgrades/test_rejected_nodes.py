@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from node.backend.protocol.old_releases import too_old
+from node.backend.protocol.old_releases import REJECTED_OUTPUT, too_old
 from node.backend.protocol.wire import SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Unreachable
 from node.server.node import ServerNode
 from raftstate.model.levels import OLDEST_LEVEL
-from raftstate.model.rows.catalog import CRITICAL, PASSING
+from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH
 from raftstate.state import commands as c
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.nodes.released import V0_10, Agent, agents, released
@@ -52,6 +52,7 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
         await eventually(lambda: too_old("client-1") in old["client-1"].log.read_text())
         assert too_old("client-1") in caplog.text
         await eventually(lambda: CRITICAL in statuses(server, "client-1"))
+        assert server.core.store().checks.rows["client-1", SERF_HEALTH].output == REJECTED_OUTPUT
 
         await asyncio.to_thread(old.pop("client-1").end)
         client = await running.start_client("client-1")
@@ -84,6 +85,7 @@ async def test_an_old_server_is_rejected_by_servers(
         applied = await leader.backend.apply(c.KVSet("new"), timeout_s=PATIENCE_S)
         assert (applied.refusal, leader.level.current) == (None, OLDEST_LEVEL)
         await eventually(lambda: too_old("server-3") in caplog.text)
+        await eventually(lambda: leader.level.old_servers == {"server-3"})
         assert "server-3" not in leader.core.consensus.transport.connected
 
 
@@ -97,3 +99,4 @@ async def test_an_old_server_gets_no_write_from_an_agent(tmp_path: Path, cluster
         with pytest.raises(Unreachable, match=too_old("server-1")):
             await client.backend.apply(c.KVSet("refused-write"), timeout_s=3)
         assert not is_stored(running, "refused-write")
+        assert client.link.old_servers == {"server-1"}

@@ -146,6 +146,8 @@ def _failed_state(evidence: Evidence, node: str) -> str:
 
 def _server_state(evidence: Evidence, node: str, case: Case) -> dict[str, Any]:
     """Return the arguments that describe a server which does not respond to the leader."""
+    if node in evidence.rejected_nodes:
+        return {"state": "rejected or down, and last ran Lictor 0.10.0 or older", **as_reported(evidence, node, case)}
     address = evidence.consensus.unreachable.get(node)
     state = _failed_state(evidence, node)
     if address is None and state == _RUNNING:

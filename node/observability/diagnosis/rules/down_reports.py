@@ -29,5 +29,6 @@ def case_of(report: DownReport) -> Case:
 def as_reported(evidence: Evidence, node: str, otherwise: Case) -> dict[str, Any]:
     """Return the arguments for a finding about a node that is down. ``otherwise``: its case without a report."""
     if (report := evidence.down_reports.get(node)) is None:
-        return {"node": node, "case": otherwise, "said": ""}
+        case = Case.OLD_RELEASE if node in evidence.rejected_nodes else otherwise
+        return {"node": node, "case": case, "said": ""}
     return {"node": node, "case": case_of(report), "said": quote(report)}

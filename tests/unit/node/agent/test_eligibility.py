@@ -65,6 +65,20 @@ def row(*checks: Check, port: int = 1, weights: Weights = Weights()) -> Instance
     return InstanceHealth(Node("n", "10.0.0.1"), service, checks)
 
 
+@pytest.mark.parametrize(
+    ("version", "when_silent"),
+    [("0.1.0", NEVER), ("0.9.0", NEVER), ("0.10.0", NEVER), ("0.11.0", LAST_RESORT), ("1.0.0", LAST_RESORT)],
+)
+def test_a_rejected_node_is_no_last_resort_because_its_sidecars_miss_new_denials(
+    version: str, when_silent: Eligibility
+) -> None:
+    node = Node("n", "10.0.0.1", meta={VERSION_META: version})
+    assert eligibility(replace(row(), node=node)) is HEALTHY, "servers of the previous release accept it"
+    silent = replace(row(SILENT), node=node)
+    for seen in (silent, exported_instance(silent)):
+        assert eligibility(seen) is eligibility(seen, uses_failing=True) is when_silent
+
+
 def view_of(*rows: InstanceHealth) -> View:
     view = View("health.connect", {"service": "api"})
     view.apply(ViewEvent(1, True, {item.service.id: item for item in rows}))

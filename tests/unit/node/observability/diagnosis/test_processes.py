@@ -8,7 +8,9 @@ import pytest
 from cli.commands.check import cluster
 from cli.commands.check.diagnosis import diagnosed
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, ServerState, SlowServer
+from node.backend.protocol.old_releases import REJECTED_OUTPUT, too_old
 from node.observability.diagnosis.evidence import Servers
+from raftstate.model.rows.catalog import SERF_HEALTH, Check
 from tests.support.diagnosis.evidence import diagnose
 
 UNIT = {"UnitState": "activating (auto-restart)", "IsExpected": True, "IsRunning": False}
@@ -67,6 +69,17 @@ def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):
     (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
     assert problem.code == code
     assert ("raft recover" in problem.remedy) == (code == "quorum-lost" and states != "electing electing")
+
+
+def test_a_rejected_release_is_named_instead_of_the_network():
+    probed = [ProbedServer("b", "", ServerState.HAS_LEADER, too_old("b"))]
+    (cut_off,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
+    checks = [Check(node, SERF_HEALTH, output=REJECTED_OUTPUT) for node in "cd"]
+    failed = diagnose(servers=Servers(frozenset("abc")), checks=checks, rejected_nodes=frozenset("cd")).problems
+    assert {problem.code for problem in failed} == {"server-down", "agent-down"}
+    for problem in (cut_off, *failed):
+        assert "0.10.0 or older" in problem.text
+        assert "#upgrade-from-an-older-release" in problem.remedy
 
 
 def test_slow_disks_and_links_are_named_with_and_without_a_leader():
