@@ -55,7 +55,7 @@ class ClientCertificate:
         key, csr = await asyncio.to_thread(certificates.create_csr, name)
         reply = await self._send_request(csr, name)
         if not certificates.matches_node(reply.certificate, name, CLIENT, self._datacenter):
-            raise PkiError("the servers do not support renaming a node: upgrade them first")
+            raise PkiError(f"the servers have sent a certificate that is not for {name}")
         await asyncio.to_thread(certificates.install, self._files, name, key, reply.certificate, reply.trusted)
 
     async def change(self) -> None:

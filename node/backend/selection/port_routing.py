@@ -81,8 +81,7 @@ class PortRouting:
     def plan_for(self, port: str) -> Plan:
         """Return the plan in which calls reach only this port.
 
-        A target whose instances all have it as their default stays as it is, so that Envoy and older proxies can
-        call and serve it.
+        A target whose instances all have it as their default stays as it is, so that Envoy can call and serve it.
         """
         if not port or self.plan.error:
             return self.plan

@@ -30,8 +30,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
 
     def to_row(self, datacenter: str = "") -> ServiceProxy:
-        """Return the fields that are stored in the catalog. Older servers cannot store an upstream's datacenter, so
-        it is omitted if it is the local ``datacenter``."""
+        """Return the fields that are stored in the catalog. An upstream's datacenter is omitted if it is local."""
         upstreams = (
             item if item.cluster(datacenter) else msgspec.structs.replace(item, datacenter="")
             for item in with_distinct_labels([from_fields_of(Upstream, item) for item in self.upstreams])

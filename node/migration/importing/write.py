@@ -155,7 +155,7 @@ def _objects(api: ApiClient, kind: str) -> AclObjects[Any] | Queries:
 
 
 def _create_with_id(api: ApiClient, row: Row) -> None:
-    """Create a query or binding rule. It gets a new ID from an older agent, or without ``acl:write``."""
+    """Create a query or binding rule. Without ``acl:write``, it gets a new ID."""
     if row.id:
         api = _importing(api.copy_with(headers=api.headers | {IMPORTED_ID_HEADER: row.id}))
     _objects(api, row.kind).create(_request_body(row))

@@ -39,8 +39,8 @@ Remote calls
 ``Backend.at("dc2")`` returns a backend for another datacenter, and the usual HTTP handlers run on it
 (`node.api.http.server.datacenters`). A client agent sends its calls to its server, which relays them.
 
-- A remote write is never applied locally. The call is wrapped in the method ``remote``, because an older server
-  rejects an unknown method, whereas it would ignore an unknown field.
+- A remote write is never applied locally. The call is wrapped in the method ``remote``, so that no server can
+  take it for one of its own.
 - A write is applied once. Only the originating node retries, with the same request ID.
 - Forwarding cannot loop. A call that arrives over a link runs there or fails. Further calls that it causes carry a
   hop count of at most 3.

@@ -77,7 +77,7 @@ class Source:
         await self.require_trusted(caller, request.token)
         await local.catch_up()
         if not local.cluster_id:
-            raise NoLeader(f"{local.name} has no cluster ID yet: upgrade all of its servers")
+            raise NoLeader(f"{local.name} has no cluster ID yet")
         if self._changed_keys(request) == set() and not local.state.is_secondary:
             watch_keys = (*global_objects.WATCH_KEYS, STATE)
             await local.backend.replica.watches.changed(watch_keys, min(request.wait_s, WAIT_S_MAX))

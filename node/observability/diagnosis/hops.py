@@ -68,7 +68,7 @@ def _hop(evidence: Evidence, streak: FailureStreak, pair: Pair | None) -> Hop:
     if streak.origin in _LOCAL_ORIGINS or streak.reason == QUEUED:
         return Hop.CALLER_PROXY
     since = streak.last - SAME_CALLS_S
-    if pair is not None and pair.failure == CONNECT_FAILED and pair.last_error >= since:
+    if pair is not None and pair.failure_reason == CONNECT_FAILED and pair.last_error >= since:
         return Hop.APPLICATION
     if pair is not None and pair.last_refusal >= since:
         return Hop.DESTINATION_PROXY if pair.refused_by.reason == "denied" else Hop.CALLER_PROXY

@@ -72,11 +72,6 @@ class Pair(Wire, frozen=True, dict=True):
         return f"{self.failed_by} (on {self.failed_on})" if self.failed_on else self.failed_by
 
     @cached_property
-    def failure(self) -> str:
-        """The reason code of the last failure; empty if it is unknown."""
-        return self.failure_reason
-
-    @cached_property
     def rejection(self) -> text_facts.Rejection:
         """The facts of the last rejection."""
         return text_facts.rejection(self.refused_by, self.refusal_cause)
@@ -100,7 +95,7 @@ class Pair(Wire, frozen=True, dict=True):
         if not calls or not self.is_active(now):
             calls = self.recent_calls
             errors = self.recent_errors  # a stopped client's last calls dominate the rates
-        return self.failure == ABANDONED and errors < ABANDONED_NOISE * calls
+        return self.failure_reason == ABANDONED and errors < ABANDONED_NOISE * calls
 
     def refusals_have_stopped(self, now: float) -> bool:
         """Whether no call was rejected for a while, although the rate still counts some."""

@@ -23,7 +23,7 @@ class Intentions(Subject):
         return self._read(INTENTIONS_PATH)
 
     def to_services(self, services: Iterable[str]) -> Read[list[IntentionRow]]:
-        """At least the intentions to these services and their instances. Older releases return all."""
+        """At least the intentions to these services and their instances. Consul returns all."""
         return self._read(INTENTIONS_PATH, [("destination", name) for name in services])
 
     def by_id(self, id: str) -> Read[IntentionRow]:

@@ -38,7 +38,7 @@ class Snapshots(Subject):
         return self._read(f"{_SNAPSHOT}/status")
 
     def record_backup(self, interval_s: float, *, encrypted: bool, removed: int = 0, foreign: int = 0) -> None:
-        """Record a successful backup, unless the agent is too old for that."""
+        """Record a successful backup, unless the agent lacks the route, as Consul does."""
         body = {"IntervalSeconds": interval_s, "Encrypted": encrypted, "Removed": removed, "Foreign": foreign}
         self._sender.write("PUT", f"{_SNAPSHOT}/status", body, allow_404=True)
 

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from node.api.client.client import ROUTES, ApiClient, error_for
-from node.api.client.errors import NoAgent, Rejected
+from node.api.client.errors import NoAgent
 from node.api.client.subject import Body, Read, quote
 from node.api.client.subjects.agent import CHECK_UPDATE_PATH
 from node.api.client.subjects.catalog import TXN_PATH
@@ -106,8 +106,6 @@ class Watch(Generic[T]):
         self.value: T | None = None
         """None until the first result, and while the query fails: nothing is written from stale data."""
         self.error = ""
-        self.is_rejected = False
-        """Whether the last error was a response, as for an endpoint that an older release lacks."""
 
     async def run(self) -> None:
         """Follow the result forever."""
@@ -126,7 +124,6 @@ class Watch(Generic[T]):
                 index = 0
                 self.value = None
                 self.error = str(error)
-                self.is_rejected = isinstance(error, Rejected)
             if (self.value, self.error) != before:
                 self._on_change()
             await asyncio.sleep(backoff.next_s() if self.error else started_at + PAUSE_S - time.monotonic())

@@ -194,7 +194,7 @@ class Sync:
         cluster = self._cluster()
         if cluster is not None:
             await catalog.write_services()
-        elif self._clusters.value is None and not self._clusters.is_rejected:
+        elif self._clusters.value is None:
             return
         if (rows := self._addresses.value) is None:
             return

@@ -28,8 +28,8 @@ BACKOFF_MAX_S = 2.0
 _FILTERED = "ACLs may hide some of the agent's sidecars. Provide a token with service:read on all services"
 
 
-class _AgentTooOld(SidecarError):
-    """The agent cannot list its sidecars."""
+class _NoListing(SidecarError):
+    """The agent cannot list its sidecars, as Consul cannot."""
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ class Registrations:
                     if not listing.is_complete:
                         break  # a better token may have appeared
             except (UserFacingError, OSError, ValueError, RecursionError) as error:
-                if self._last is None and (isinstance(error, _AgentTooOld) or time.monotonic() > self._deadline):
+                if self._last is None and (isinstance(error, _NoListing) or time.monotonic() > self._deadline):
                     self._put(error if isinstance(error, UserFacingError) else SidecarError(str(error)))
                     return
                 self._warn(f"cannot list the agent's sidecars, and keeps trying: {error}")
@@ -118,7 +118,7 @@ def _list(api: ApiClient, known_hash: str = "") -> Listing:
     read = api.copy_with(wait_s=ATTEMPT_TIMEOUT_S).agent.sidecars()
     response = read.send(params, accepted=(404,), takes_s=BLOCKING_WAIT_S if known_hash else 0.0)
     if response.status == 404:
-        raise _AgentTooOld("the agent runs a release without the shared proxy: upgrade it, or run separate sidecars")
+        raise _NoListing("this agent cannot list its sidecars: use a Lictor agent, or run separate sidecars")
     rows = msgspec.json.decode(response.body, type=list[LocalSidecar])
     content_hash = response.headers.get("X-Consul-ContentHash", "")
     return Listing({row.instance: row for row in rows}, not response.is_filtered, content_hash)

@@ -98,5 +98,5 @@ def test_gateways_choose_no_instance_in_maintenance() -> None:
     assert msgspec.structs.astuple(route)[1] == (("10.0.0.1", 2),)
 
 
-def test_other_endpoints_keep_the_fields_that_older_agents_accept_in_reports() -> None:
+def test_other_endpoints_have_no_maintenance_field() -> None:
     assert b"Maintenance" not in msgspec.json.encode(endpoints_of([row(1), row(2, SILENT)]))

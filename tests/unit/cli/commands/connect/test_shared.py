@@ -34,12 +34,12 @@ def test_contradictory_flags_are_rejected(flags: str, error: str, capfd: pytest.
     assert error in capfd.readouterr().err
 
 
-def test_an_agent_of_an_older_release_is_one_error() -> None:
+def test_an_agent_without_the_listing_is_one_error() -> None:
     with fake_agent.agent(lambda *_: (404, b"Invalid URL path")) as agent:
         command = [*LICTOR, "connect", "-all", "-http-addr", agent.address]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert "upgrade it, or run separate sidecars" in done.stderr
+    assert "use a Lictor agent, or run separate sidecars" in done.stderr
 
 
 @pytest.fixture

@@ -101,7 +101,7 @@ def test_an_agent_without_descriptors_explains_only_the_checks_that_did_not_run(
     assert {(item.code, item.service) for item in problems} == {("agent-out-of-files", ""), ("check-failing", "db")}
 
 
-def test_an_older_agent_without_descriptors_is_recognized_by_its_check():
+def test_an_agent_without_descriptors_is_recognized_by_its_check():
     (problem,) = diagnose(rows=[app("api", output=NO_FILES)]).problems
     assert "the application was not tested" in problem.remedy
 

@@ -66,7 +66,7 @@ def test_the_error_for_an_unknown_token_names_its_source(
     assert "the-secret" not in error
 
 
-def test_an_older_agent_has_nothing_to_add() -> None:
+def test_an_agent_without_the_route_has_nothing_to_add() -> None:
     with fake_agent.agent(lambda *_: (404, b"Invalid URL path")) as agent:
         assert fetch_startup(Api(agent.address), "web", "web") == Startup()
 
