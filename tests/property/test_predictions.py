@@ -325,7 +325,7 @@ async def test_the_comparison_notices_a_fault(tmp_path: Path, monkeypatch: pytes
     owner, name, replacement = FAULTS[fault]
     monkeypatch.setattr(owner, name, replacement(getattr(owner, name)))
     if fault == "the prefix / allows everything":
-        monkeypatch.setattr(request_rules, "_is_by_path", lambda rule: False)
+        monkeypatch.setattr(request_rules, "is_by_path", lambda rule: False)
     problem, _ = await first_mistake(tmp_path, range(2500))
     print(problem.partition("\n")[0])
     assert problem

@@ -131,10 +131,16 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
                 await call_operator(backend, encode_write("wrong", c.DeleteToken(row.accessor_id), ""))
             await call_operator(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))
             assert await asyncio.wait_for(_until_refused(tokens, mine), PATIENCE_S) == "ACL not found"
-        (last,) = leader.replica.machine.store.tokens.rows
+        (initial,) = leader.replica.machine.store.tokens.rows
+        for backend in (agent, follower.backend, leader.backend):
+            with pytest.raises(BadRequest, match="in the configuration of server-1, server-2, server-3"):
+                await call_operator(backend, encode_write(SECRET, c.DeleteToken(initial), ""))
+        for command in (c.UpsertToken(row), c.DeleteToken(initial)):
+            (await leader.backend.apply(command)).unwrap()
+        await eventually(lambda: tokens.resolve(mine), ignoring=(Refused,))
         for backend in (agent, follower.backend, leader.backend):
             with pytest.raises(BadRequest, match="no other management token would remain"):
-                await call_operator(backend, encode_write(SECRET, c.DeleteToken(last), ""))
+                await call_operator(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))
 
 
 @pytest.mark.slow
