@@ -6,36 +6,56 @@ listener are not recorded, so all are tried.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from node.observability.traffic.decisions import Entries
+from node.observability.traffic.egress import CHAIN_KINDS
 from node.observability.traffic.path_sets import Overlap
 from node.observability.traffic.rerouting import Arrival, arrivals, is_at, matched, origins, rewritten, routes_of
+from proxy.matching.hostnames import Hostnames
 from raftstate.entries.gateway_routes import AttachedRoutes, common_hosts, covers, listing_of
 from raftstate.entries.gateway_rules import compiled_rule, ingress_route
-from raftstate.entries.ingress import INGRESS, default_host
-from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry
-from raftstate.entries.kinds.http_route import HTTP_ROUTE
+from raftstate.entries.ingress import INGRESS, default_host, is_tcp_listener
+from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
+from raftstate.entries.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.entries.kinds.ingress_gateway import ALL, IngressEntry
 from raftstate.entries.kinds.tcp_route import TCP_ROUTE, TcpRouteEntry
 from raftstate.model.proxy.plan import Backend, GatewayRule, Match, Plan, Route, precedence
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.route_filters import RouteFilters
 from raftstate.model.rows.ports import split_port_reference
 from raftstate.model.values.name_case import name_key
 
 _ANY_REQUEST = Match(path_prefix="/")
 _NO_FILTERS = Route(_ANY_REQUEST, "")
+_rank = attrgetter("rank")
+
+
+class _Place(NamedTuple):
+    """The requests to a port that select the same listener as each other, both before and after the change."""
+
+    port: int
+    hostname: str = ""
+    """The most specific one of the listeners' hostnames that they match."""
 
 
 class _Forwarding(NamedTuple):
-    """One match of a gateway's rule with one of its services, for one listener and hostname."""
+    """One match of a gateway's rule with one of its services, for one place and hostname."""
 
-    port: int
+    place: _Place
     host: str
+    rank: tuple[int, ...]
+    """Among those that match a request, the lowest takes it."""
     service: str
+    """Empty if the rule has none, so that the gateway responds with an error."""
+    weight: float
     route: Route
     """The match, and the rewrite of a prefix."""
     replaces_path: bool
@@ -43,9 +63,14 @@ class _Forwarding(NamedTuple):
     edits: str
     """All else that permissions may see. Only for comparisons."""
 
-    def of(self, service: str) -> _Forwarding:
-        """Resolve the ``*`` of an ``ingress-gateway``."""
-        return self._replace(service=service, host=default_host(service)) if self.service == ALL else self
+    @property
+    def selector(self) -> tuple[_Place, str, Match]:
+        """What decides whether a request is eligible."""
+        return self.place, self.host, self.route.match
+
+
+_Rule = tuple[_Place, Iterable[str], GatewayRule]
+"""A rule with its hostnames."""
 
 
 def gateways_of(keys: Iterable[tuple[str, str]], before: Entries, after: Entries) -> set[str]:
@@ -70,31 +95,71 @@ class GatewayChange:
     """What one gateway forwards before and after a change."""
 
     def __init__(self, gateway: str, before: Entries, after: Entries) -> None:
+        sides = before, after
+        places = {_place_of(listener) for side in sides for listener in _listeners(gateway, side)}
+        self._named = {name for side in sides for kind, name in side if kind in (*CHAIN_KINDS, "service-defaults")}
         self._old, self._new = (
-            {repr(item): item for item in _forwardings(gateway, side)} for side in (before, after)
+            {repr(item): item for item in _forwardings(_rules(gateway, side, places, self._named))} for side in sides
         )
         self._added = [item for key, item in self._new.items() if key not in self._old]
+        self._old_ranks = {item.selector: item.rank for item in sorted(self._old.values(), key=_rank, reverse=True)}
         self.matters = self._old.keys() != self._new.keys()
 
     def new_arrivals(
         self, old_plan: Callable[[str], Plan], new_plan: Callable[[str], Plan], service: str, method: str, path: str
     ) -> Iterator[tuple[Arrival | None, bool]]:
         """Like `rerouting.new_arrivals`. None means that no route may be left for the request."""
-        for key, stored in self._old.items():
-            old = stored.of(service)
-            is_kept = key in self._new
-            if is_kept and not self._added:
+        for stored, is_kept in self._affected:
+            if (old := self._resolved(stored, service)) is None:
                 continue
             for sent, recorded in _sent(old, old_plan(old.service), service, method, path):
                 candidates = [old, *self._added] if is_kept else self._new.values()
-                takers, is_certain = _takers(old, candidates, method, sent)
-                if not is_certain:
+                takers, is_certain = self._takers(old, candidates, method, sent)
+                if not is_certain or not all(item.service for item in takers):
                     yield None, False
-                for new in (item for item in takers if item != old):
+                for new in (item for item in takers if item.service and item != old):
                     is_same = (new.edits, new.route.prefix_rewrite) == (old.edits, old.route.prefix_rewrite)
                     is_same &= new.route == old.route or not (new.route.prefix_rewrite or new.replaces_path)
                     for arrival in arrivals(new_plan(new.service), method, _forwarded(new, sent)):
                         yield arrival, is_same and (arrival.path, arrival.edits) == (recorded.path, recorded.edits)
+
+    @cached_property
+    def _affected(self) -> list[tuple[_Forwarding, bool]]:
+        """The old forwardings that may lose requests, each with whether it is kept."""
+        affected = []
+        for key, old in self._old.items():
+            is_kept = key in self._new
+            if not old.service or self._old_ranks[old.selector] < old.rank:
+                continue  # it has forwarded no request
+            if not is_kept or old.service == ALL or self._takers(old, [old, *self._added], "", "")[0] != [old]:
+                affected.append((old, is_kept))
+        return affected
+
+    def _resolved(self, item: _Forwarding, service: str) -> _Forwarding | None:
+        """Resolve the ``*`` of an ``ingress-gateway``, which is left only for the services that have no entries."""
+        if item.service != ALL:
+            return item
+        return None if service in self._named else item._replace(service=service, host=default_host(service))
+
+    def _takers(
+        self, old: _Forwarding, candidates: Iterable[_Forwarding], method: str, path: str
+    ) -> tuple[list[_Forwarding], bool]:
+        """Return the candidates that may take a request that ``old`` took, and whether one certainly does."""
+        match = old.route.match
+        possible = []
+        certain = []
+        for new in (self._resolved(item, old.service) for item in candidates if item.place == old.place):
+            if new is None or not (covers(new.host, old.host) or covers(old.host, new.host)):
+                continue
+            if self._old_ranks.get(new.selector, old.rank) < old.rank:
+                continue  # the request did not match that before
+            overlap = Overlap.ALL if new.route.match == match else matched(new.route.match, method, path, match)
+            if overlap is not Overlap.NONE:
+                possible.append(new)
+            if overlap is Overlap.ALL and covers(new.host, old.host):
+                certain.append(new)
+        best = min(map(_rank, certain), default=None)
+        return [new for new in possible if best is None or new.rank <= best], bool(certain)
 
 
 def _sent(old: _Forwarding, plan: Plan, service: str, method: str, path: str) -> Iterator[tuple[str, Arrival]]:
@@ -112,58 +177,71 @@ def _forwarded(forwarding: _Forwarding, path: str) -> str:
     return "" if forwarding.replaces_path else rewritten(forwarding.route, path)
 
 
-def _takers(
-    old: _Forwarding, candidates: Iterable[_Forwarding], method: str, path: str
-) -> tuple[list[_Forwarding], bool]:
-    """Return the candidates that may take a request that ``old`` took, and whether one certainly does."""
-    possible = []
-    certain = []
-    for new in (item.of(old.service) for item in candidates if item.port == old.port):
-        if not (covers(new.host, old.host) or covers(old.host, new.host)):
-            continue
-        overlap = Overlap.ALL if new.route.match == old.route.match else matched(new.route.match, method, path)
-        if overlap is not Overlap.NONE:
-            possible.append(new)
-        if overlap is Overlap.ALL and covers(new.host, old.host):
-            certain.append(new)
-    return [new for new in possible if not any(_outranks(other, new) for other in certain)], bool(certain)
+def _forwardings(rules: Iterable[_Rule]) -> Iterator[_Forwarding]:
+    ties: Counter[object] = Counter()
+    for place, hosts, rule in rules:
+        backends = [item for item in rule.backends or [Backend("")] if not (rule.action.redirect or item.redirect)]
+        for host, match in ((host.lower(), match) for host in hosts for match in rule.matches):
+            tie = place, host, match.path_exact, match.path_prefix, precedence(match)
+            rank = ("*" in host, -len(host), *precedence(match), ties[tie])
+            ties[tie] += 1
+            narrowed = place.hostname if place.hostname and covers(host, place.hostname) else host
+            yield from (_forwarding(place, narrowed, rank, match, rule, backend) for backend in backends)
 
 
-def _outranks(first: _Forwarding, second: _Forwarding) -> bool:
-    return first.host == second.host and precedence(first.route.match) < precedence(second.route.match)
+def _listeners(gateway: str, entries: Entries) -> Iterable[Listener]:
+    entry = entries.get((API_GATEWAY.name, gateway))
+    return () if entry is None else msgspec.convert(entry, GatewayEntry).listeners
 
 
-def _forwardings(gateway: str, entries: Entries) -> Iterator[_Forwarding]:
-    for port, hosts, rule in _rules(gateway, entries):
-        for backend in rule.backends:
-            if rule.action.redirect is None and backend.redirect is None:
-                yield from (_forwarding(port, host, match, rule, backend) for host in hosts for match in rule.matches)
+def _place_of(listener: Listener) -> _Place:
+    return _Place(listener.port, listener.hostname.lower())
 
 
-def _rules(gateway: str, entries: Entries) -> Iterator[tuple[int, Iterable[str], GatewayRule]]:
-    """Yield a gateway's rules, each with its listener's port and its hostnames."""
-    if (entry := entries.get((API_GATEWAY.name, gateway))) is None:
-        for port in msgspec.convert(entries.get((INGRESS, gateway), {}), IngressEntry).listeners:
-            for compiled in map(ingress_route, port.services):
-                is_tcp = port.protocol.lower() in ("", "tcp")
-                yield port.port, ["*"] if is_tcp else compiled.hosts, compiled.rules[0]
+def _rules(gateway: str, entries: Entries, places: set[_Place], named: set[str]) -> Iterator[_Rule]:
+    """Yield a gateway's rules, in the order that decides between equally specific ones."""
+    if (API_GATEWAY.name, gateway) not in entries:
+        yield from _ingress_rules(gateway, entries, named)
         return
     attached = AttachedRoutes(gateway, listing_of(entries))
-    for listener in msgspec.convert(entry, GatewayEntry).listeners:
-        for _, route in attached.for_listener(listener):
-            if isinstance(route, TcpRouteEntry):
-                backends = tuple(Backend(item.reference) for item in route.services)
-                yield listener.port, ["*"], GatewayRule((_ANY_REQUEST,), _NO_FILTERS, backends)
-            else:
-                hosts = common_hosts(listener.hostname, route.hostnames)
-                yield from ((listener.port, hosts, compiled_rule(rule)) for rule in route.rules)
+    listeners = {_place_of(listener): listener for listener in _listeners(gateway, entries)}
+    for port in sorted({place.port for place in listeners}):
+        own = Hostnames(place.hostname for place in listeners if place.port == port)
+        known = Hostnames(place.hostname for place in places if place.port == port)
+        for hostname in sorted(known.all):
+            if (selected := own.match(hostname)) is None:
+                continue
+            listener = listeners[_Place(port, selected)]
+            for _, route in attached.for_listener(listener):
+                hosts = common_hosts(listener.hostname, getattr(route, "hostnames", ()))
+                hosts = [host for host in hosts if covers(host, hostname) or known.match(host.lower()) == hostname]
+                yield from ((_Place(port, hostname), hosts, rule) for rule in _compiled_rules(route))
 
 
-def _forwarding(port: int, host: str, match: Match, rule: GatewayRule, backend: Backend) -> _Forwarding:
+def _compiled_rules(route: HttpRouteEntry | TcpRouteEntry) -> Iterable[GatewayRule]:
+    if isinstance(route, HttpRouteEntry):
+        return map(compiled_rule, route.rules)
+    return [GatewayRule((_ANY_REQUEST,), _NO_FILTERS, tuple(Backend(item.reference) for item in route.services))]
+
+
+def _ingress_rules(gateway: str, entries: Entries, named: set[str]) -> Iterator[_Rule]:
+    for listener in msgspec.convert(entries.get((INGRESS, gateway), {}), IngressEntry).listeners:
+        for item in listener.services:
+            names = [item.name]
+            if item.name == ALL:
+                others = sorted({ALL, *named} - {other.name for other in listener.services if other is not item})
+                names = [name for name in others if declared_protocol(entries, name) == listener.protocol.lower()]
+            for compiled in (ingress_route(replace(item, name=name)) for name in names):
+                yield _Place(listener.port), ["*"] if is_tcp_listener(listener) else compiled.hosts, compiled.rules[0]
+
+
+def _forwarding(
+    place: _Place, host: str, rank: tuple[int, ...], match: Match, rule: GatewayRule, backend: Backend
+) -> _Forwarding:
     service, service_port = split_port_reference(backend.service)
     filters = [item or RouteFilters() for item in (rule.filters, backend.filters)]
     paths = [path for item in filters for path in (item.path_rewrite, item.prefix_rewrite) if path]
     headers = [(item.host_rewrite, item.repeated_request_headers) for item in filters]
     edits = repr((service_port, paths, headers, rule.action.request_headers, backend.request_headers))
     route = Route(match, "", prefix_rewrite=rule.action.prefix_rewrite)
-    return _Forwarding(port, host, service, route, bool(paths), edits)
+    return _Forwarding(place, host, rank, service, backend.weight, route, bool(paths), edits)

@@ -97,20 +97,30 @@ def arrivals(plan: Plan, method: str, path: str) -> Iterator[Arrival]:
             return
 
 
-def matched(match: Match, method: str, path: str) -> Overlap:
-    """Return how many of the requests with a method and a path satisfy a match."""
+def matched(match: Match, method: str, path: str, within: Match | None = None) -> Overlap:
+    """Return how many of the requests with a method and a path satisfy a match.
+
+    ``within``: another match that they are known to satisfy, which narrows down an unknown path.
+    """
     if method and match.methods and method not in match.methods:
         return Overlap.NONE
-    literal = match.path_exact or match.path_prefix
-    regex = escaped(literal) + (".*" if match.path_prefix else "") if literal else match.path_regex
-    if not regex or match.path_prefix == "/":
+    regex = _path_regex(match)
+    paths = exact_regex(path) if path else _path_regex(within) if within else ""
+    if not regex:
         by_path = Overlap.ALL
-    elif not path or match.case_insensitive or "%" in path + regex or ";" in path:
+    elif not paths or match.case_insensitive or "%" in paths + regex or ";" in paths:
         by_path = Overlap.SOME
     else:
-        by_path = overlap(exact_regex(path), regex)
+        by_path = overlap(paths, regex)
     is_undecided = match.uses_headers_or_query or (match.methods and not method)
     return Overlap.SOME if is_undecided and by_path is Overlap.ALL else by_path
+
+
+def _path_regex(match: Match) -> str:
+    """Return the paths that a match accepts; empty if it accepts all."""
+    if match.path_prefix:
+        return "" if match.path_prefix == "/" else f"{escaped(match.path_prefix)}.*"
+    return escaped(match.path_exact) or match.path_regex
 
 
 def rewritten(route: Route, path: str) -> str:

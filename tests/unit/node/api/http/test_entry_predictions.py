@@ -58,8 +58,13 @@ def route(*rules: Entry, name: str = "site", **fields: Any) -> Entry:
     return {"Kind": "http-route", "Name": name, "Parents": [{"Name": "web"}], "Rules": rules, **fields}
 
 
-def ingress(service: str, **fields: Any) -> Entry:
-    listener = {"Port": 8080, "Protocol": "http", "Services": [{"Name": service, **fields}]}
+def listeners(*hostnames: str) -> Entry:
+    items = [{"Name": f"l{n}", "Port": 80, "Protocol": "http", "Hostname": name} for n, name in enumerate(hostnames)]
+    return {"Kind": "api-gateway", "Name": "web", "Listeners": items}
+
+
+def ingress(service: str, protocol: str = "http", **fields: Any) -> Entry:
+    listener = {"Port": 8080, "Protocol": protocol, "Services": [{"Name": service, **fields}]}
     return {"Kind": "ingress-gateway", "Name": "web", "Listeners": [listener]}
 
 
@@ -114,6 +119,7 @@ CASES: list[tuple[list[Entry], set[str]]] = [
 GATEWAY = {"Kind": "api-gateway", "Name": "web", "Listeners": [{"Name": "http", "Port": 80, "Protocol": "http"}]}
 ORDERS = rule("/api/", "api", URLRewrite={"Path": "/orders/"})
 SHOP = rule("/old/", "shop")
+FIRST_LISTENER = [{"Name": "web", "SectionName": "l0"}]
 GATEWAY_CASES: list[tuple[list[Entry], set[str]]] = [
     ([route(SHOP, ORDERS)], set()),
     ([route(rule("/api/", "api", URLRewrite={"Path": "/v2/"}), SHOP)], {"api"}),
@@ -130,6 +136,12 @@ GATEWAY_CASES: list[tuple[list[Entry], set[str]]] = [
     ([route(rule("/", "closed"), rule("/unused/", "closed"), name="more")], set()),
     ([route(rule("/api/7", "closed"), name="more")], {"api"}),
     ([GATEWAY | {"Listeners": [{"Name": "tcp", "Port": 80, "Protocol": "tcp"}]}], {"api", "shop"}),
+    ([listeners("", "a.example")], set()),
+    ([listeners("", "a.example"), route(ORDERS, SHOP, Parents=FIRST_LISTENER)], {"api", "shop"}),
+    ([route(rule("/old/", "closed"), ORDERS, SHOP)], {"shop"}),
+    ([route(ORDERS, SHOP, rule("/old/", "closed"))], set()),
+    ([route(ORDERS, SHOP, rule("/old/cart", "") | {"Services": []})], {"shop"}),
+    ([route(ORDERS, SHOP, rule("/unused/", "") | {"Services": []})], set()),
     ([links("etcd")], {"cache"}),
     ([links("*")], set()),
     ([links("cache", "etcd", "more")], set()),
@@ -137,8 +149,34 @@ GATEWAY_CASES: list[tuple[list[Entry], set[str]]] = [
     ([destination("b.example")], {"cache"}),
     ([destination("a.example", "b.example")], set()),
 ]
+HOST_ROUTES = [
+    route(rule("/", "open"), Parents=FIRST_LISTENER),
+    route(ORDERS, SHOP, rule("/old/", "closed"), name="a", Hostnames=["a.example"]),
+    route(rule("/", "closed"), name="b", Hostnames=["b.example"]),
+]
+HOST_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([route(ORDERS, name="a", Hostnames=["a.example"])], {"shop"}),
+    ([route(ORDERS, rule("/old/", "closed"), SHOP, name="a", Hostnames=["a.example"])], {"shop"}),
+    ([route(rule("/", "closed", URLRewrite={"Path": "/x/"}), name="b", Hostnames=["b.example"])], set()),
+]
+# The paths of the calls to etcd are not recorded.
+ETCD = rule("/kv/", "etcd")
+UNRECORDED_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([route(ETCD, rule("/kv/admin", "closed"), rule("/new/", "closed"))], set()),
+    ([route(ETCD, rule("/kv/admin", "closed", URLRewrite={"Path": "/x"}))], set()),
+    ([route(rule("/k", "etcd"), rule("/kv/admin", "closed"))], set()),
+    ([route(ETCD, rule("/kv/a", "closed"))], {"etcd"}),
+    ([route(rule("/kv/v3/", "etcd"), rule("/kv/admin", "closed"))], {"etcd"}),
+]
+FRONT = {"Kind": "service-resolver", "Name": "front", "Redirect": {"Service": "api"}}
+WILDCARD_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([ingress("*", MaxConnections=10)], set()),
+    ([ingress("api")], {"api", "shop", "account"}),
+    ([ingress("*", "grpc")], {"api", "shop", "account"}),
+]
 INGRESS_CASES: list[tuple[list[Entry], set[str]]] = [
     ([ingress("*")], set()),
+    ([ingress("*", "grpc")], {"api"}),
     ([ingress("open")], {"api"}),
     ([ingress("api", MaxConnections=10)], set()),
 ]
@@ -163,9 +201,12 @@ async def prepare(node: Node, *more: Entry) -> None:
     [
         ([], CASES),
         ([GATEWAY, route(ORDERS, SHOP), destination("a.example"), links("cache", "etcd")], GATEWAY_CASES),
+        ([listeners("", "a.example"), *HOST_ROUTES], HOST_CASES),
+        ([GATEWAY, route(ETCD, rule("/kv/admin", "closed"))], UNRECORDED_CASES),
         ([ingress("api")], INGRESS_CASES),
+        ([defaults("front", "http"), FRONT, ingress("*")], WILDCARD_CASES),
     ],
-    ids=["sidecars", "gateways", "ingress"],
+    ids=["sidecars", "gateways", "hostnames", "unrecorded", "ingress", "wildcard"],
 )
 async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(
     tmp_path: Path, stored: list[Entry], cases: list[tuple[list[Entry], set[str]]]
