@@ -100,9 +100,7 @@ def roll_back(machines: Machines, package: Path) -> None:
             machine.shell(AWAIT_HEALTH, timeout=300)
         machines.by_name["web"].wait_for(CALL)
         await_version(machines, name, PREVIOUS.version)
-        failed = take_failed_calls(machines)
-        # Each service has one instance, and calls wait only 5 s for a proxy that restarts.
-        assert name in SIDECARS or not failed, f"in the rollback of {name}"
+        assert not take_failed_calls(machines), f"in the rollback of {name}"
 
 
 def rotate_node_ca(server: Machine) -> None:
