@@ -11,7 +11,7 @@ def format_time(at: float | datetime, timespec: Literal["seconds", "milliseconds
 
     Further digits are cut off. ``auto`` gives microseconds, unless they are zero.
     """
-    moment = at.astimezone(UTC) if isinstance(at, datetime) else datetime.fromtimestamp(at, UTC)
+    moment = datetime.fromtimestamp(at, UTC) if isinstance(at, int | float) else at.astimezone(UTC)
     return moment.isoformat(timespec=timespec).replace("+00:00", "Z")
 
 
