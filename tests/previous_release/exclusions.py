@@ -6,8 +6,22 @@ A test of changed behavior belongs here only if the upgrade guide describes the 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
 _RETIRED_DEFAULT = "it turns off a default that now always applies"
 _OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
+_LAST_RESORT = "it expects calls to an instance that fails its check"
 
 EXCLUSIONS = {
+    "envoy/test_both_proxies.py::test_scenario[panic routing": _LAST_RESORT,
+    "envoy/test_proxy_comparison.py::test_a_seed_shows_no_difference": _LAST_RESORT,
+    "diagnosis/test_failed_calls.py::test_a_job_is_a_problem_only_if_it_has_failed[false]": (
+        "a failed job is now critical, which status reports instead of its upstreams"
+    ),
+    "local_cluster/test_cluster_from_file.py::test_a_check_with_a_long_interval_does_not_delay_a_start_unless": (
+        "a critical script check now runs again before its interval ends"
+    ),
+    "agents/test_settings.py::test_an_upgrade_and_its_rollback_keep_the_settings": _OLD_PROGRAM,
+    "outages/test_status.py::test_an_older_agent_that_waits_for_a_lost_index": _OLD_PROGRAM,
+    "servers/test_server_replacement.py::test_all_servers_are_replaced_without_losing_a_write_or_a_call[upgraded": (
+        _OLD_PROGRAM
+    ),
     "agents/test_agent_returns.py::test_a_call_to_an_instance_deregistered_during_an_outage": _RETIRED_DEFAULT,
     "envoy/test_envoy_callees.py::test_only_calls_to_a_revoked_instance_are_closed": _RETIRED_DEFAULT,
     "envoy/test_envoy_callees.py::test_a_restarted_agent_still_closes_only_the_calls_to_one_instance": (

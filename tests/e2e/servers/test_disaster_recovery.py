@@ -243,13 +243,12 @@ def test_after_lictor_secure_a_client_follows_no_server_that_has_only_encrypt(tm
 def test_the_first_server_of_0_5_0_keeps_its_edited_token_after_an_upgrade(tmp_path):
     with set_up_hosts(tmp_path, "first") as (host,):
         flags = f"{host.flags} -bind 127.0.0.1 -rpc-port {host.rpc_port}"
-        host.shell(f"PYTHONPATH={released(V0_5)} lictor setup server {flags}")
+        old = f"PYTHONPATH={released(V0_5)} lictor"
+        host.shell(f"{old} setup server {flags}")
         api = host.api(host.token("management"))
         assert api.get("/v1/agent/self").json()["Member"]["Tags"]["lictor"] == "0.5.0"
         accessor_id = api.get("/v1/acl/token/self").json()["AccessorID"]
-        host.shell(
-            f"lictor acl token update -accessor-id {accessor_id} -description edited; lictor snapshot save old"
-        )
+        host.shell(f"{old} acl token update -accessor-id {accessor_id} -description edited; {old} snapshot save old")
         host.stop()
         host.set_up_server()
         host.shell("lictor snapshot restore old")
