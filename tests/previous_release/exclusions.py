@@ -7,8 +7,15 @@ _IN_PROCESS = "it runs an older release beside the code in pytest's process, and
 _RETIRED_DEFAULT = "it turns off a default that now always applies"
 _OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
 _LAST_RESORT = "it expects calls to an instance that fails its check"
+_FOLLOWS_SERVERS = "a client agent now follows its servers' ACL settings, so there is no difference to report"
 
 EXCLUSIONS = {
+    "trust/test_client_access_settings.py::test_a_client_with_acls_denies_by_default": _FOLLOWS_SERVERS,
+    "trust/test_client_access_settings.py::test_a_client_without_acls_is_reported": _FOLLOWS_SERVERS,
+    "trust/test_agent_certificates.py::test_encrypt_and_a_client_certificate_admit_no_server": (
+        "its client joins with only encrypt, which servers that verify certificates now reject"
+    ),
+    "trust/test_agent_certificates.py::test_hosts_with_certificates_join_beside_the_previous": _OLD_PROGRAM,
     "envoy/test_both_proxies.py::test_scenario[panic routing": _LAST_RESORT,
     "envoy/test_proxy_comparison.py::test_a_seed_shows_no_difference": _LAST_RESORT,
     "diagnosis/test_failed_calls.py::test_a_job_is_a_problem_only_if_it_has_failed[false]": (
