@@ -105,7 +105,10 @@ def matched(match: Match, method: str, path: str, within: Match | None = None) -
     if method and match.methods and method not in match.methods:
         return Overlap.NONE
     regex = _path_regex(match)
-    paths = exact_regex(path) if path else _path_regex(within) if within else ""
+    if path:
+        paths = exact_regex(path)
+    else:
+        paths = _path_regex(within) if within else ""
     if not regex:
         by_path = Overlap.ALL
     elif not paths or match.case_insensitive or "%" in paths + regex or ";" in paths:
