@@ -102,7 +102,7 @@ JOB = """
             path = "/health"
             expose = true
             interval = "1s"
-            timeout = "1s"
+            timeout = "5s"
           }
           connect {
             sidecar_service {
