@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 
 
 UNKNOWN = "unknown"
-_ALIVE = 1
+ALIVE = 1
+LEFT = 3
+"""Values of a member's ``Status``."""
 
 
 def version_numbers(version: str) -> tuple[int, ...]:
@@ -30,7 +32,7 @@ def by_version(members: Iterable[MemberRow]) -> dict[str, list[str]]:
     """Return the names of the live members, grouped by version."""
     groups: dict[str, list[str]] = {}
     for member in members:
-        if member["Status"] == _ALIVE:
+        if member["Status"] == ALIVE:
             groups.setdefault(version_of(member), []).append(member["Name"])
     return groups
 

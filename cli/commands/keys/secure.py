@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.member_versions import ALIVE, LEFT
 from cli.commands.keys.cluster_keys import KEEP_RECOVERY_FILE, POLL_S, poll_status, read_status
 from cli.commands.keys.recovery import ensure_recovery_file
 from cli.terminal.flags import Args, Commands, Flag
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 
 DEFAULT_FILE = "lictor-recovery.key"
 SHOWN_MAX = 10
-_ALIVE = 1
-_LEFT = 3
 _STEPS = {
     CLUSTER_KEY: "Replace the cluster key, and seal every secret again",
     NODE_CA: "Replace the node CA, and every node's certificate",
@@ -67,9 +66,7 @@ def _warn_of_failed_nodes(api: Api, status: KeyRingStatus) -> None:
     if status["Unreachable"]:
         note(f"Warning: the steps wait until these servers are up or removed: {', '.join(status['Unreachable'])}")
     members = api.agent.members().fetch()
-    failed = [
-        row["Name"] for row in members if row["Status"] not in (_ALIVE, _LEFT) and row["Tags"]["role"] == "node"
-    ]
+    failed = [row["Name"] for row in members if row["Status"] not in (ALIVE, LEFT) and row["Tags"]["role"] == "node"]
     if failed:
         note(f"Warning: these client agents must join again, unless they are started first: {_some(failed)}")
 

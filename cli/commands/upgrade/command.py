@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
-from cli.api.member_versions import mixed_versions, version_of
+from cli.api.member_versions import ALIVE, LEFT, mixed_versions, version_of
 from cli.commands.kv.lock import program
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.old_members import require_previous_release
@@ -34,7 +34,6 @@ HEALTHY_POLLS = 3
 """How many consecutive polls must be healthy, because a node's failure takes a moment to show."""
 SPARE_WAIT_S = 10.0
 EXIT_STOPPED = 130
-_ALIVE = 1
 
 commands = Commands()
 
@@ -62,7 +61,7 @@ def upgrade_order(members: Sequence[Member]) -> list[Member]:
 
 def list_members(api: Api) -> tuple[list[Member], list[str]]:
     """Return the members, and the names of those that are not responding."""
-    rows = [row for row in api.agent.members().rows() if row["Status"] != 3]  # 3 means left
+    rows = [row for row in api.agent.members().rows() if row["Status"] != LEFT]
     leader = next((s["Node"] for s in api.raft.configuration().fetch()["Servers"] if s["Leader"]), "")
     members = []
     for row in rows:
@@ -70,7 +69,7 @@ def list_members(api: Api) -> tuple[list[Member], list[str]]:
         role = "server" if tags.get("role") in ("consul", "server") else "client"
         name = row["Name"]
         members.append(Member(name, row["Addr"], role, version_of(row), name == leader, tags.get("id", "")))
-    return members, [row["Name"] for row in rows if row["Status"] != _ALIVE]
+    return members, [row["Name"] for row in rows if row["Status"] != ALIVE]
 
 
 def identify_cluster(api: Api, members: Sequence[Member]) -> ClusterIdentity:

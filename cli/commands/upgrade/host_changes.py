@@ -6,6 +6,7 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from cli.api.member_versions import ALIVE, LEFT
 from cli.commands.upgrade.agent_files import local_configuration
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule
@@ -13,8 +14,6 @@ from cli.errors import CliError
 from node.backend.protocol.access_settings import ACL_ENABLED, INTENTION_POLICY
 from node.config.consul.agent import DEFAULT_ORIGIN, ORIGIN
 
-_ALIVE = 1
-_LEFT = 3
 _REFUSED_KEYS = (
     *("serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs", "segment", "segments", "partition", "token_dirs"),
     *("tls_cipher_suites", "tls_ecdh_curves", "tls_min_version"),
@@ -31,9 +30,9 @@ _ENFORCED_SETTINGS = (
 
 def _members(inventory: Inventory, *, only_clients: bool) -> dict[str, bool]:
     """Return whether each member is alive."""
-    rows = [row for row in inventory.read(inventory.api.agent.members()) or () if row["Status"] != _LEFT]
+    rows = [row for row in inventory.read(inventory.api.agent.members()) or () if row["Status"] != LEFT]
     return {
-        row["Name"]: row["Status"] == _ALIVE
+        row["Name"]: row["Status"] == ALIVE
         for row in rows
         if not (only_clients and row["Tags"].get("role") == "consul")
     }

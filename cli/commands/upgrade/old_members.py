@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from cli.api.client import Api
-from cli.api.member_versions import UNKNOWN, version_numbers, version_of
+from cli.api.member_versions import ALIVE, LEFT, UNKNOWN, version_numbers, version_of
 from cli.commands.upgrade.changes import PREVIOUS_RELEASE
 from cli.errors import CliError
 from cli.terminal.output import name_list
 
-_ALIVE = 1
-_LEFT = 3
 _IF_GONE = "If those that have failed will not return, remove them with lictor force-leave. "
 _REMEDY = (
     "Nothing was changed. Stop the proxies, agents and servers; install this release; then start them all. "
@@ -25,10 +23,10 @@ def require_previous_release(api: Api, since: str = "") -> None:
     requirement = f"a rolling upgrade needs {PREVIOUS_RELEASE} or later"
     if since and _is_too_old(since):
         raise CliError(f"{requirement}, but -from names {since}. {_REMEDY}")
-    members = [row for row in api.agent.members().rows() if row["Status"] != _LEFT]
+    members = [row for row in api.agent.members().rows() if row["Status"] != LEFT]
     if old := [row for row in members if _is_too_old(version_of(row))]:
         names = name_list(sorted(f"{row['Name']} ({version_of(row)})" for row in old))
-        if_gone = _IF_GONE if any(row["Status"] != _ALIVE for row in old) else ""
+        if_gone = _IF_GONE if any(row["Status"] != ALIVE for row in old) else ""
         raise CliError(f"{requirement}, but these members are older: {names}. {if_gone}{_REMEDY}")
 
 
