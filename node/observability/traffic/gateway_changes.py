@@ -7,7 +7,7 @@ listener are not recorded, so all are tried.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
@@ -22,7 +22,7 @@ from node.observability.traffic.rerouting import Arrival, arrivals, is_at, match
 from proxy.matching.hostnames import Hostnames
 from raftstate.entries.gateway_routes import AttachedRoutes, common_hosts, covers, listing_of
 from raftstate.entries.gateway_rules import compiled_rule, ingress_route
-from raftstate.entries.ingress import INGRESS, default_host, is_tcp_listener
+from raftstate.entries.ingress import INGRESS, default_host, is_tcp_listener, wildcard_ports
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.entries.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.entries.kinds.ingress_gateway import ALL, IngressEntry
@@ -85,9 +85,18 @@ def gateways_of(keys: Iterable[tuple[str, str]], before: Entries, after: Entries
     return names
 
 
-def changed_gateways(keys: Iterable[tuple[str, str]], before: Entries, after: Entries) -> dict[str, GatewayChange]:
+def _wildcard_gateways(keys: Iterable[tuple[str, str]], before: Entries, after: Entries) -> set[str]:
+    """Return the ingress gateways with a ``*`` if a protocol changes, because that selects services by theirs."""
+    defaults = (name for kind, name in keys if kind in ("service-defaults", "proxy-defaults"))
+    if all(declared_protocol(before, name) == declared_protocol(after, name) for name in defaults):
+        return set()
+    return {name for (kind, name), entry in before.items() if kind == INGRESS and wildcard_ports(entry)}
+
+
+def changed_gateways(keys: Collection[tuple[str, str]], before: Entries, after: Entries) -> dict[str, GatewayChange]:
     """Return the gateways that forward differently, by name. ``keys``: the entries that change."""
-    changes = {name: GatewayChange(name, before, after) for name in gateways_of(keys, before, after)}
+    names = gateways_of(keys, before, after) | _wildcard_gateways(keys, before, after)
+    changes = {name: GatewayChange(name, before, after) for name in names}
     return {name: change for name, change in changes.items() if change.matters}
 
 
@@ -195,7 +204,7 @@ def _listeners(gateway: str, entries: Entries) -> Iterable[Listener]:
 
 
 def _place_of(listener: Listener) -> _Place:
-    return _Place(listener.port, listener.hostname.lower())
+    return _Place(listener.port, listener.host_pattern)
 
 
 def _rules(gateway: str, entries: Entries, places: set[_Place], named: set[str]) -> Iterator[_Rule]:

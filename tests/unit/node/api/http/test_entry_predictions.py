@@ -159,6 +159,10 @@ HOST_CASES: list[tuple[list[Entry], set[str]]] = [
     ([route(ORDERS, rule("/old/", "closed"), SHOP, name="a", Hostnames=["a.example"])], {"shop"}),
     ([route(rule("/", "closed", URLRewrite={"Path": "/x/"}), name="b", Hostnames=["b.example"])], set()),
 ]
+STAR_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([listeners("")], set()),
+    ([listeners("*", "a.example")], {"api", "shop"}),
+]
 # The paths of the calls to etcd are not recorded.
 ETCD = rule("/kv/", "etcd")
 UNRECORDED_CASES: list[tuple[list[Entry], set[str]]] = [
@@ -173,6 +177,11 @@ WILDCARD_CASES: list[tuple[list[Entry], set[str]]] = [
     ([ingress("*", MaxConnections=10)], set()),
     ([ingress("api")], {"api", "shop", "account"}),
     ([ingress("*", "grpc")], {"api", "shop", "account"}),
+]
+WILDCARD_PROTOCOL_CASES: list[tuple[list[Entry], set[str]]] = [
+    ([defaults("cache", "http2")], {"cache"}),
+    ([defaults("unused", "http")], set()),
+    ([defaults("open", "grpc")], set()),
 ]
 INGRESS_CASES: list[tuple[list[Entry], set[str]]] = [
     ([ingress("*")], set()),
@@ -205,8 +214,10 @@ async def prepare(node: Node, *more: Entry) -> None:
         ([GATEWAY, route(ETCD, rule("/kv/admin", "closed"))], UNRECORDED_CASES),
         ([ingress("api")], INGRESS_CASES),
         ([defaults("front", "http"), FRONT, ingress("*")], WILDCARD_CASES),
+        ([listeners("*"), route(ORDERS, SHOP, Parents=FIRST_LISTENER)], STAR_CASES),
+        ([defaults("cache", "http"), ingress("*")], WILDCARD_PROTOCOL_CASES),
     ],
-    ids=["sidecars", "gateways", "hostnames", "unrecorded", "ingress", "wildcard"],
+    ids=["sidecars", "gateways", "hostnames", "unrecorded", "ingress", "wildcard", "star", "wildcard protocol"],
 )
 async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(
     tmp_path: Path, stored: list[Entry], cases: list[tuple[list[Entry], set[str]]]
