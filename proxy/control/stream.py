@@ -282,6 +282,12 @@ class UpdateStream:
         self._draining = True
         self._send_fresh_ack()
 
+    def announce_takeover(self) -> None:
+        """Expect another process to take over. The agent then wants no reports from this one, so send one now."""
+        self.no_takeover_pending.clear()
+        if self._traffic.make_due():
+            self._send_fresh_ack()
+
     async def report_now(self) -> None:
         """Report the calls since the last report, which would be lost with this process."""
         if self._traffic.make_due() and not self.replaced:

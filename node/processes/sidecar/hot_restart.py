@@ -70,7 +70,7 @@ class HotRestart:
         if self._runs_app:
             variables[WRAPPED_VARIABLE] = "1"
         for runner in runners:
-            runner.stream.no_takeover_pending.clear()
+            runner.stream.announce_takeover()
         try:
             successor = await start_successor(sockets, variables)
         except UserFacingError as error:

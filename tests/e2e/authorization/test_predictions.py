@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import signal
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from random import Random
@@ -124,7 +125,8 @@ def test_predictions_agree_with_real_calls(site: Site) -> None:
     assert codes == {0, 2}
 
 
-def test_a_stopping_sidecar_reports_its_last_calls(lictor: Mesh) -> None:
+@pytest.mark.parametrize("is_reloaded", [False, True], ids=["stop", "reload"])
+def test_a_stopping_sidecar_reports_its_last_calls(lictor: Mesh, is_reloaded: bool) -> None:
     api = lictor.api()
     api.put("/v1/connect/intentions/exact?source=job&destination=store", {"Action": "allow"})
     with serving_http(App) as app_port:
@@ -133,5 +135,9 @@ def test_a_stopping_sidecar_reports_its_last_calls(lictor: Mesh) -> None:
         with closing(http.client.HTTPConnection(lictor.upstream("job-1", "STORE"), timeout=PATIENCE_S)) as connection:
             connection.request("GET", "/")
             assert connection.getresponse().status == 200
+        if is_reloaded:
+            (sidecar,) = (item for item in lictor.backgrounds if item.name == "store-1")
+            sidecar.process.send_signal(signal.SIGUSR2)
+            wait_until(lambda: "is the sidecar now" in sidecar.log.read_text())
         lictor.end_background("store-1")
     wait_until(lambda: "job" in {pair["Source"] for pair in api.get("/v1/mesh/seen").json()["Pairs"]})
