@@ -15,6 +15,7 @@ from node.api.http.writes import revoking
 from node.api.http.writes.revoking import ON_NODE, REVOCATION_KINDS, RevocationBody
 from node.api.http.writes.writing import body_as
 from raftstate.model.rows.certificates import Revocation
+from raftstate.model.values.input_warnings import warn
 
 routes = Routes("connect", read=OPERATOR_READ, write=OPERATOR_WRITE)
 MATCHED_HEADER = "X-Lictor-Matched"
@@ -46,7 +47,10 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     headers = {}
     if body.kind not in ("serial", ON_NODE) and not await revoking.is_registered(ctx, body):
         headers[UNREGISTERED_HEADER] = "true"
-    if body.kind == "instance" and (nodes := await revoking.nodes_of_instance(ctx, body)):
+    if body.kind == "instance" and (instances := await revoking.revoked_instances(ctx, body)):
+        if problem := revoking.native_problem(instances):
+            warn(problem)
+        nodes = [row.node for row in instances]
         headers[MATCHED_HEADER] = json.dumps({"Count": len(nodes), "Nodes": nodes[:MATCHED_NODES_MAX]})
     return json_response(result, headers=headers)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -76,13 +77,24 @@ async def _serials_of(ctx: Context, body: RevocationBody) -> tuple[str, ...]:
     return tuple(_serial_number(result.text) for result in reply.results[: 2 * SERIALS_MAX])
 
 
-async def nodes_of_instance(ctx: Context, body: RevocationBody) -> list[str]:
-    """Return the readable nodes that have an instance with the revoked ID; none if that cannot be determined."""
+async def revoked_instances(ctx: Context, body: RevocationBody) -> list[CatalogService]:
+    """Return the readable instances that have the revoked ID; none if that cannot be determined."""
     try:
         result = await ctx.backend.query("catalog.services_by_id", {"id": body.value})
     except (NodeError, TimeoutError):
         return []
-    return [row.node for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
+    return [row for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
+
+
+def native_problem(instances: Iterable[CatalogService]) -> str:
+    """Return why a rule for one of these instances does not match its calls; empty if it does."""
+    for row in instances:
+        if row.service_connect.get("Native"):
+            return (
+                f"{row.service_name}:{row.service_id} is a native application, whose certificate names no instance, "
+                f"so this does not stop its calls; name the whole service {row.service_name} instead"
+            )
+    return ""
 
 
 async def is_registered(ctx: Context, body: RevocationBody) -> bool:

@@ -82,6 +82,23 @@ async def test_a_write_says_that_it_has_not_checked_its_denials(
     assert await warnings(node, entry({"Name": "web-1"} | DENY)) == [rule_warnings.UNCHECKED]
 
 
+async def test_a_denial_or_revocation_for_an_instance_of_a_native_application_warns(node: Node) -> None:
+    await register(node, "far", {"Service": "job", "ID": "job-1", "Connect": {"Native": True}})
+    await register(node, "far", {"Service": "job", "ID": "job", "Connect": {"Native": True}})
+    exact = "/v1/connect/intentions/exact?"
+    for body, path in (
+        (entry({"Name": "job:job-1"} | DENY), "/v1/config"),
+        (DENY, f"{exact}source=job-1&destination=web"),
+        (DENY, f"{exact}source=web&destination=job-1"),
+        ({"Kind": "instance", "Value": "job-1"}, "/v1/connect/revocations"),
+    ):
+        (text,) = await warnings(node, body, path)
+        assert "job:job-1 is a native application" in text
+    assert await warnings(node, DENY, f"{exact}source=job&destination=web") == []
+    for subject in {"Kind": "service", "Value": "job"}, {"Kind": "instance", "Value": "web-1"}:
+        assert await warnings(node, subject, "/v1/connect/revocations") == []
+
+
 async def test_names_that_mean_what_they_say_get_no_warning(node: Node) -> None:
     sources = [{"Name": name} | DENY for name in ("web", "web:web-1", "later", "*")]
     assert await warnings(node, entry(*sources, {"Name": "web-1", "Peer": "eu"} | DENY)) == []
