@@ -20,6 +20,7 @@ from cli.commands.from_consul.scope import (
     without_fallback,
 )
 from cli.commands.from_consul.services_back import copy_services_back
+from cli.commands.operator.federation import replication_source
 from cli.errors import Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
@@ -114,6 +115,7 @@ def run(args: Args) -> int:
         prune=args.boolean("prune"),
         dry_run=args.boolean("dry-run"),
         keeps_changes=not (args.boolean("overwrite") or compares_with_consul),
+        primary=replication_source(new) or "",
         datacenters=datacenters_of(old, new),
     )
     if args.boolean("watch"):

@@ -78,6 +78,7 @@ class Importer:
         dry_run: bool = False,
         exact_ids: bool = False,
         keeps_changes: bool = False,
+        primary: str = "",
         read: Callable[[Source], Content] = read_content,
         history: History | None = None,
         datacenters: tuple[str, str] = ("", ""),
@@ -85,8 +86,10 @@ class Importer:
         """``exact_ids``: see `compare`. ``datacenters``: see `lost_permissions`.
 
         ``keeps_changes``: skip the objects that were changed in the new cluster since an earlier import.
+        ``primary``: see `local_changes`.
         """
         self._keeps_changes = keeps_changes
+        self._primary = primary
         self._datacenters = datacenters
         self._exact_ids = exact_ids
         self._read = read
@@ -152,7 +155,7 @@ class Importer:
         skipped += self._harmful(changes, source, destination, visibility)
         if self._keeps_changes:
             unseen = [change for change in changes if key_of(change.row) not in self._history.synchronized]
-            skipped += local_changes(self._new, without(unseen, skipped))
+            skipped += local_changes(self._new, without(unseen, skipped), self._primary)
         return without(changes, skipped), source.skipped + skipped
 
     def _harmful(

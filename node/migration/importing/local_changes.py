@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 from node.api.client.client import ApiClient
+from node.api.client.errors import ApiError
 from node.api.desired_state.plan import Change
-from node.api.desired_state.rows import INTENTION
+from node.api.desired_state.rows import INTENTION, KEY, Row
 from node.backend.protocol import history_rpcs as h
-from node.migration.importing.rows import METHOD, NODE, QUERY, RULE, Skipped
+from node.migration.importing.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped
+from raftstate.state.global_objects import LOCAL_KINDS
 
 if TYPE_CHECKING:
     from node.api.client.results import HistoryListing
@@ -19,6 +21,7 @@ OBJECTS_PER_READ = 64
 URL_CHARS_MAX = 4000
 _NO_HISTORY = 501
 _HISTORY_KINDS = {METHOD: h.AUTH_METHOD, NODE: h.NODE, QUERY: h.QUERY, RULE: h.BINDING_RULE}
+_LOCAL_KINDS = LOCAL_KINDS | {KEY, METHOD, NODE, QUERY, RULE}
 _ADVICE = "so it is kept. To import Consul's version, add -overwrite"
 _CHANGED = f"it was changed or deleted here since the last import, {_ADVICE}"
 _UNKNOWN = f"the history no longer shows whether it was changed here since the last import, {_ADVICE}"
@@ -39,8 +42,26 @@ class _Past(NamedTuple):
     is_complete: bool
 
 
-def local_changes(api: ApiClient, changes: Sequence[Change]) -> Iterator[Skipped]:
-    """Yield the changes of an import that would undo a later write to this cluster. Raises UserFacingError."""
+def local_changes(api: ApiClient, changes: Sequence[Change], primary: str) -> Iterator[Skipped]:
+    """Yield the changes of an import that would undo a later write to this cluster. Raises UserFacingError.
+
+    ``primary``: the datacenter from which this one replicates, if any. Only its history has the earlier writes of
+    global objects, and tells which were an import's.
+    """
+    yield from _judge(api, [change for change in changes if not (primary and _is_global(change.row))])
+    if global_changes := [change for change in changes if primary and _is_global(change.row)]:
+        try:
+            yield from _judge(api.copy_with(datacenter=primary), global_changes)
+        except ApiError as error:
+            reason = f"the history of the primary datacenter {primary} cannot be read: {error}"
+            yield from (Skipped(item.row.kind, item.row.name, reason, failed=True) for item in global_changes)
+
+
+def _is_global(row: Row) -> bool:
+    return row.kind not in _LOCAL_KINDS and not (row.kind == TOKEN and row.fields.get("Local"))
+
+
+def _judge(api: ApiClient, changes: Sequence[Change]) -> Iterator[Skipped]:
     objects = [list(_objects_of(change)) for change in changes]
     pasts = _read_pasts(api, {name for names in objects for name in names})
     for change, names in zip(changes, objects, strict=True):

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.datacenters.replication import defaults, lictor
+from tests.support.datacenters.replication import PRIMARY_IS_DC1, defaults, lictor, reaches, responds
 from tests.support.nodes.federation import Datacenter, federation
 
 pytestmark = pytest.mark.slow
@@ -20,6 +20,13 @@ INTENTION = "/v1/connect/intentions/exact?source=web&destination=api"
 
 def printer(port: int) -> dict[str, Any]:
     return {"Node": "printer", "Address": "192.0.2.7", "Service": {"Service": "ipp", "Port": port}}
+
+
+def outcome(output: str) -> tuple[set[str], set[str]]:
+    """Return the names of the objects that an import has written, and of those that it has kept."""
+    report, _ = json.JSONDecoder().raw_decode(output, output.index("{\n"))
+    kept = {item["Name"] for item in report["LeftOut"] if "-overwrite" in item["Reason"]}
+    return {item["Name"] for item in report["Changes"]}, kept
 
 
 async def fill(old: Datacenter) -> None:
@@ -52,10 +59,7 @@ async def test_a_new_import_keeps_what_was_changed_here_since_the_last_one(tmp_p
         command = f"import -json -from {old.config.node('server-1').http_endpoint} -from-token {old.token}"
 
         async def run(flag: str = "", *, fails: bool = False) -> tuple[set[str], set[str]]:
-            output = await lictor(new, f"{command} {flag}", fails=fails)
-            report, _ = json.JSONDecoder().raw_decode(output, output.index("{\n"))
-            kept = {item["Name"] for item in report["LeftOut"] if "-overwrite" in item["Reason"]}
-            return {item["Name"] for item in report["Changes"]}, kept
+            return outcome(await lictor(new, f"{command} {flag}", fails=fails))
 
         await fill(old)
         await new.put("/v1/kv/changed", b"from a rehearsal")
@@ -69,3 +73,35 @@ async def test_a_new_import_keeps_what_was_changed_here_since_the_last_one(tmp_p
 
         await old.put(f"/v1/acl/token/{ACCESSOR}", {"Description": "changed there"})
         assert await run() == ({ACCESSOR}, set())
+
+
+async def test_an_import_into_a_secondary_keeps_what_was_changed_in_the_primary(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=0) as fed:
+        old = fed.add("old", name="dc2", acl=True)
+        primary = fed.add("dc1", acl=True, settings=PRIMARY_IS_DC1)
+        await old.start()
+        await primary.start()
+        command = f"import -json -from {old.config.node('server-1').http_endpoint} -from-token {old.token}"
+        await fill(old)
+        await lictor(primary, command)
+        await primary.put(INTENTION, {"Action": "deny"})
+        assert (await primary.request("DELETE", f"/v1/acl/token/{ACCESSOR}")).status == 200
+        await old.put("/v1/config", defaults("api", "grpc"))
+
+        secondary = fed.add("dc2", acl=True, settings=PRIMARY_IS_DC1, join="dc1")
+        await secondary.start()
+        await reaches(secondary, "replicating")
+        secondary.token = (await primary.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}))[
+            "SecretID"
+        ]
+        await responds(secondary, "/v1/acl/token/self", 200)
+        imported = {"api", "changed", "deleted", "only-there", "printer", "near"}
+        assert outcome(await lictor(secondary, command, fails=True)) == (imported, {"web => api", ACCESSOR})
+
+        await old.put("/v1/config", defaults("api", "http2"))
+        assert outcome(await lictor(secondary, command, fails=True)) == ({"api"}, {"web => api", ACCESSOR})
+
+        await old.put("/v1/kv/only-there", b"2")
+        await primary.stop()
+        await secondary.wait_for_links({"dc1": "down"})
+        assert outcome(await lictor(secondary, command, fails=True))[0] == {"only-there"}
