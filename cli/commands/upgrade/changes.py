@@ -65,5 +65,6 @@ NOTES: tuple[str, ...] = (
     "kv get and kv delete keep a leading slash if a key is stored only with it. With both keys, kv delete refuses.",
     "A sidecar or gateway that still runs 0.10.0 or older accepts no more calls once its agent is upgraded.",
     "In flags and new health checks, an IPv6 address with a port needs brackets, as in [::1]:8080.",
+    "A transaction reads no keys under _lictor/. The events and coordinates there need event:read or node:read.",
     *host_changes.NOTES,
 )

@@ -16,7 +16,8 @@ from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.requests.options import path_part, query_uint
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.writing import read_body, write
-from node.backend.acl.permissions import Permission
+from node.backend.acl.agent_calls import COORDINATES, EVENTS
+from node.backend.acl.permissions import ALL, Permission
 from raftstate.acl import LIST, READ
 from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
 from raftstate.state import commands
@@ -27,9 +28,19 @@ routes = Routes("kv", read=FILTER, write=COMMAND)
 def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
     """A single key needs the read permission; lists are filtered, and may need the list permission."""
     key = request.match_info["key"]
+    others = _other_permissions(key) if key.startswith(RESERVED_PREFIX) else ()
     if "recurse" in request.query or "keys" in request.query:
-        return (Permission("key", LIST, key),) if ctx.options.key_list_policy else ()
-    return (Permission("key", READ, key),)
+        return (Permission("key", LIST, key), *others) if ctx.options.key_list_policy else others
+    return (Permission("key", READ, key), *others)
+
+
+def _other_permissions(prefix: str) -> tuple[Permission, ...]:
+    """Return the permissions for the events and the coordinates that are stored under a reserved prefix."""
+    return tuple(
+        Permission(resource, READ, scope=ALL)
+        for resource, folder in (("event", EVENTS), ("node", COORDINATES))
+        if prefix.startswith(folder) or folder.startswith(prefix)
+    )
 
 
 def check_writable(key: str) -> None:

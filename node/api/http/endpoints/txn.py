@@ -22,6 +22,7 @@ from node.api.http.writes.writing import body_as, write, write_if_permitted
 from node.backend.fairness.pages import Page
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.catalog import Check as CatalogCheck
+from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
 from raftstate.model.values.clean import Name
 from raftstate.model.wire import Wire
 from raftstate.state import commands
@@ -97,6 +98,8 @@ class KVOp(Wire, frozen=True):
         """Return the operation. Raises HttpError."""
         if self.verb not in _READS:
             check_writable(self.key)
+        elif self.key.startswith(RESERVED_PREFIX):
+            raise HttpError(403, f"keys under {RESERVED_PREFIX} are reserved, and a transaction cannot read them")
         value = decoded_value(ctx, self.key, self.value or "")
         verb = "check-unlocked" if self.verb == "check-session" and not self.session else self.verb
         return commands.TxnKV(verb, self.key, value, self.flags, self.index, self.session)
@@ -171,7 +174,9 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
     else:
         return _trees_response(paged.pages)
     if outcome["Results"] is not None:
-        outcome["Results"] = [_result(result) for result in outcome["Results"]]
+        outcome["Results"] = [
+            _result(item) for item in outcome["Results"] if "KV" not in item or _is_listed(item["KV"])
+        ]
     for error in outcome["Errors"] or ():
         error["What"] = error["What"].replace('invalid session ""', "missing session")  # Consul's words
     request[FAILURE_REASON] = "; ".join(f"operation {e['OpIndex']}: {e['What']}" for e in outcome["Errors"] or ())
@@ -189,8 +194,16 @@ def _require_few(operations: int) -> None:
         )
 
 
+def _is_listed(row: KVEntry | dict[str, Any]) -> bool:
+    """Whether a key belongs in the results. A tree omits the reserved keys, as a list does."""
+    key: str = row["Key"] if isinstance(row, dict) else row.key
+    return not key.startswith(RESERVED_PREFIX)
+
+
 def _trees_response(pages: list[Page]) -> StreamedList:
-    response = StreamedList(pages, lambda rows: [{"KV": row} for row in rows], _READ_HEADERS, variant="txn")
+    response = StreamedList(
+        pages, lambda rows: [{"KV": row} for row in rows if _is_listed(row)], _READ_HEADERS, variant="txn"
+    )
     response.envelope = {"Results": [], "Errors": None, **_READ_FIELDS}
     return response
 

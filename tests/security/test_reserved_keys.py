@@ -1,0 +1,41 @@
+"""Events and coordinates are stored as keys, but a permission for keys does not reveal them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftstate.state.kv_queries import SMALL_VALUE_BYTES_MAX
+from tests.support.nodes.federation import federation
+
+KEYS = 'key_prefix "" { policy = "read" }'
+EVERYTHING = KEYS + ' event_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
+
+
+@pytest.mark.slow
+async def test_stored_events_and_coordinates_need_their_own_permissions(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        dc1 = fed["dc1"]
+        event = f"_lictor/events/{(await dc1.put('/v1/event/fire/deploy', b'secret'))['ID']}"
+        await dc1.put("/v1/kv/_", b"x")
+        ordinary = ["?recurse", "_?recurse", "_", "_lictor/internal/level"]
+        reserved = [event, "_lictor/?recurse", "_lictor/e?recurse", "_lictor/coordinates/?keys"]
+        for name, rules, expected in (("everything", EVERYTHING, []), ("keys", KEYS, reserved)):
+            await dc1.put("/v1/acl/policy", {"Name": name, "Rules": rules})
+            token = (await dc1.put("/v1/acl/token", {"Policies": [{"Name": name}]}))["SecretID"]
+            for node in dc1.nodes:
+                responses = {
+                    path: await dc1.request("GET", f"/v1/kv/{path}", node=node, token=token)
+                    for path in ordinary + reserved
+                }
+                assert [path for path, response in responses.items() if response.status == 403] == expected
+
+        for verb in ("get", "get-tree"):
+            response = await dc1.request("PUT", "/v1/txn", [{"KV": {"Verb": verb, "Key": event}}], token=token)
+            assert response.status == 403
+        for value in (b"x", bytes(SMALL_VALUE_BYTES_MAX + 1)):  # a large tree does not go through the log
+            await dc1.put("/v1/kv/_", value)
+            for node in dc1.nodes:
+                outcome = await dc1.put("/v1/txn", [{"KV": {"Verb": "get-tree", "Key": ""}}], node=node, token=token)
+                assert [result["KV"]["Key"] for result in outcome["Results"]] == ["_"]
