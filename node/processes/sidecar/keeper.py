@@ -7,6 +7,7 @@ service manager of the replacement sidecars, using systemd's protocol (sd_notify
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import signal
 import socket
@@ -23,6 +24,13 @@ if TYPE_CHECKING:
 
 MESSAGE_MAX = 4096
 STOPPING = "STOPPING=1"
+_SUCCESS_VARIABLE = "LICTOR_APP_SUCCESS_FILE"
+"""Names a file that exists once the app, which is the keeper's child, has exited with 0."""
+
+
+def has_app_succeeded() -> bool:
+    """In a replacement process: whether its keeper has called `Keeper.record_success`."""
+    return os.path.exists(os.environ.get(_SUCCESS_VARIABLE, ""))
 
 
 class Keeper:
@@ -44,7 +52,12 @@ class Keeper:
     @property
     def environment(self) -> dict[str, str]:
         """The variables through which a sidecar finds its service manager."""
-        return {"NOTIFY_SOCKET": str(self._directory / "notify")}
+        return {"NOTIFY_SOCKET": str(self._directory / "notify"), _SUCCESS_VARIABLE: str(self._directory / "success")}
+
+    def record_success(self) -> None:
+        """Let the sidecar know that the app has exited with 0. Only the sidecar can tell that to the agent."""
+        with suppress(OSError):
+            (self._directory / "success").touch()
 
     def _read(self) -> None:
         with suppress(BlockingIOError):

@@ -17,7 +17,7 @@ from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, was_stopped
 from node.host.service_manager import notify
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.hot_restart import WRAPPED_VARIABLE, HotRestart
-from node.processes.sidecar.keeper import STOPPING, Keeper
+from node.processes.sidecar.keeper import STOPPING, Keeper, has_app_succeeded
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.ports import AutoPortSockets
 from node.processes.sidecar.reload import reload_report
@@ -92,6 +92,8 @@ class SidecarProcess:
             code = await runner.serve(self._run_command if self._plan.command else None)
             if WRAPPED_VARIABLE in os.environ and not (runner.replaced or runner.replaces):
                 notify(STOPPING)
+                if has_app_succeeded() and not self._plan.app_port:
+                    await runner.stream.announce_finish()
             if code is None:  # a signal came before the app was started
                 return 128 + self._signals[0] if self._plan.command else 0
             return code
@@ -144,6 +146,8 @@ class SidecarProcess:
         except SidecarError as error:
             await self.runner.command_failed(str(error))
             raise
+        if code == 0 and self._restart.keeper is not None:
+            self._restart.keeper.record_success()
         is_stopping = self._stop_child_task is not None
         if not is_stopping and has_failed(code, self._child_signals):
             await self.runner.command_failed(f"the command has exited with status {code}")

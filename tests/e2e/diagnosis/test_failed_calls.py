@@ -182,6 +182,21 @@ async def test_a_job_is_a_problem_only_if_it_has_failed(mesh: SmallMesh, command
         await mesh.problem("job.*the command has exited with status 1")
 
 
+async def test_a_job_that_succeeds_after_a_reload_is_no_problem(
+    mesh: SmallMesh, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    (port,) = free_ports(1)
+    await mesh.register("job", Connect={"SidecarService": {"Port": port}})
+    end = tmp_path / "end"
+    script = f"kill -USR2 $PPID; until [ -e {end} ]; do sleep 0.1; done"
+    job = await mesh.spawn("connect", "-sidecar-for", "job-1", "--", "sh", "-c", script)
+    await poll(lambda: asyncio.to_thread(capfd.readouterr), lambda output: "is the sidecar now" in output.err)
+    end.touch()
+    assert await job.wait() == 0
+    await poll(lambda: mesh.node.get("/v1/health/state/critical"), lambda rows: "has disconnected" in str(rows))
+    await mesh.healthy()
+
+
 async def test_a_check_that_was_only_declared_passing_counts_as_starting(mesh: SmallMesh) -> None:
     (port,) = free_ports(1)
     await mesh.start("search", port)
