@@ -53,7 +53,10 @@ def local_changes(api: ApiClient, changes: Sequence[Change], primary: str) -> It
         try:
             yield from _judge(api.copy_with(datacenter=primary), global_changes)
         except ApiError as error:
-            reason = f"the history of the primary datacenter {primary} cannot be read: {error}"
+            reason = (
+                f"the history of the primary datacenter {primary} cannot be read ({error}). Import again with a "
+                "global token while it is reachable, or add -overwrite"
+            )
             yield from (Skipped(item.row.kind, item.row.name, reason, failed=True) for item in global_changes)
 
 
