@@ -261,9 +261,13 @@ class MeshListener:
             self._retire_expired(self._ca_progress.worked_at_s)
 
     def _retire_expired(self, before_s: float) -> None:
-        """Take no more calls or requests from peers whose certificates expired before a time. Open ones continue."""
+        """Take no more calls or requests from peers whose certificates expired before a time. Open ones continue.
+
+        Our own certificate proves nothing about another cluster's CA, so that cluster must be known to work too.
+        """
         peers = (*self.sessions.values(), *self.callers.values())
-        expired = {handshake.sha256 for handshake in peers if handshake.expires_s < before_s}
+        working = {"", *(row.cluster for row in self._config.linked_trust if row.is_working)}
+        expired = {peer.sha256 for peer in peers if peer.expires_s < before_s and peer.identity.cluster in working}
         for session in list(self.sessions):
             if session.certificate_sha256 in expired and not session.core.draining:
                 log.info("session with %s takes no more calls: its certificate has expired", session.name)

@@ -6,12 +6,13 @@ A stored row counts only while its link exists, so removing a link ends the trus
 from __future__ import annotations
 
 import hashlib
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.certificates import Revocation
-from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import WORKING_LEVEL, LinkedTrust, MeshTrust
 from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.state import certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
@@ -33,6 +34,9 @@ class LinkedTrusts(Table[str, LinkedTrust]):
     """By cluster."""
 
     name, row_type, keyed_by, since_level = "linked-trust", LinkedTrust, "cluster", 2
+
+    def digest_input(self, key: str, row: LinkedTrust) -> Any:
+        return without_unused_fields(row, since_level=WORKING_LEVEL)
 
 
 def fingerprint(root_pem: str) -> str:

@@ -188,7 +188,7 @@ QUERIES: dict[str, QuerySpec] = {
     "peering.for_peer": QuerySpec(_PEERING, callers=Callers.SERVERS),
     "exports.list": QuerySpec(_MESH),
     "exports.consumers": QuerySpec(_MESH),
-    "link.trust": QuerySpec(Unfiltered.NO_TOKEN),
+    "link.trust": QuerySpec(Unfiltered.NO_TOKEN, follows_link=True),
     "link.instances": QuerySpec(Unfiltered.NO_TOKEN, list[InstanceHealth], _INSTANCE, follows_link=True),
     "mesh_gateway.list": QuerySpec(
         Unfiltered.NO_TOKEN, list[MeshGateway], _keyed_by("node", "id"), follows_link=True

@@ -2,6 +2,9 @@
 
 Until the cluster has a link, it runs no task.
 
+It also stores whether each cluster works (`LinkedTrust.is_working`). That ends at once and returns only after
+`RENEWAL_GRACE_S`, so a link that flaps causes at most two writes in that time.
+
 A root with the subject of another cluster's root is rejected, because OpenSSL finds issuers by name.
 """
 
@@ -9,8 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -25,14 +29,16 @@ from node.errors import NodeError, Refused
 from node.host.x509 import are_confusable
 from node.jobs import ServerJob
 from node.tasks import Tasks, wait_for_event
+from proxy.identity.ca_progress import RENEWAL_GRACE_S
 from proxy.net.jobs import record_success, rounds
 from raftstate.errors import RaftError
-from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import WORKING_LEVEL, LinkedTrust, MeshTrust
 from raftstate.model.values.clusters import describe_cluster, peer_of
 from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state.certificate_authority import ROOTS_MAX
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
+from raftstate.state.levels import level_of
 from raftstate.state.linked_trust import (
     LINK_KEYS,
     LinkedCluster,
@@ -46,6 +52,8 @@ from raftstate.state.store import Store
 log = logging.getLogger("lictor.ca")
 
 RETRY_S = 0.25
+RECHECK_S = 5.0
+"""How often a cluster that has a leader, but does not count as working yet, is judged again."""
 TRUST_BYTES_MAX = 512 * 1024
 IMPORTED_SERVICES_MAX = 2000
 NAME_CHARS_MAX = 128
@@ -114,21 +122,55 @@ class TrustFollower:
 
     async def _follow(self, cluster: str, link: LinkedCluster) -> None:
         params = {} if peer_of(cluster) else {"cluster": self._datacenter}
+        loop = asyncio.get_running_loop()
         last_error = ""
+        has_leader_since = math.inf
         while True:
             try:
                 events = backend_of(self._backend, cluster).subscribe("link.trust", params)
                 async with aclosing(cast(Any, events)):
-                    async for event in events:
+                    wait_s = None
+                    while True:
+                        async with asyncio.timeout(wait_s):
+                            event = await anext(events)
+                        has_leader_since = min(has_leader_since, loop.time()) if event.has_leader else math.inf
                         for value in event.upserts.values():
-                            await self._save(_row_of(cluster, link, msgspec.convert(value, MeshTrust)))
+                            row = _row_of(cluster, link, msgspec.convert(value, MeshTrust))
+                            is_working = self._counts_as_working(cluster, loop.time() - has_leader_since)
+                            await self._save(replace(row, is_working=is_working))
                             last_error = ""
                             record_success()
+                        if not event.has_leader:
+                            await self._save_outage(cluster, link)
+                        wait_s = RECHECK_S if event.has_leader and not self._working_row(cluster, link) else None
+            except TimeoutError:
+                continue  # a new subscription repeats the last result, without crossing the link
             except (NodeError, RaftError, msgspec.ValidationError) as error:
                 level = logging.WARNING if isinstance(error, Refused) and str(error) != last_error else logging.DEBUG
                 log.log(level, "ca: cannot update the mesh roots of %s: %s", describe_cluster(cluster), error)
                 last_error = str(error)
+            has_leader_since = math.inf
+            with suppress(NodeError, RaftError, TimeoutError):  # the next attempt repeats it
+                await self._save_outage(cluster, link)
             await asyncio.sleep(RETRY_S)
+
+    def _counts_as_working(self, cluster: str, has_leader_for_s: float) -> bool:
+        """The duration is negative without a leader. A new link need not wait, because it has had no callers."""
+        old = self._store.of(LinkedTrusts).rows.get(cluster)
+        needed_s = 0.0 if old is None or old.is_working else RENEWAL_GRACE_S
+        return has_leader_for_s >= needed_s and level_of(self._store) >= WORKING_LEVEL
+
+    def _working_row(self, cluster: str, link: LinkedCluster) -> LinkedTrust | None:
+        row = self._store.of(LinkedTrusts).rows.get(cluster)
+        return row if row is not None and row.is_working and link.describes(row) else None
+
+    async def _save_outage(self, cluster: str, link: LinkedCluster) -> None:
+        """Store that a cluster is not known to work, and keep its roots and revocations."""
+        if self._working_row(cluster, link):
+            # A new leader may not have applied the last revocations yet.
+            await self._backend.query("connect.linked_trust", mode="consistent")
+        if row := self._working_row(cluster, link):
+            await self._save(replace(row, is_working=False, create_index=0, modify_index=0))
 
     async def _save(self, row: LinkedTrust) -> None:
         """Store a row if it has changed. Raises Refused if it is invalid."""

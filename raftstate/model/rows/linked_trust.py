@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.wire import Row, Wire
+
+WORKING_LEVEL = 10
 
 
 class MeshTrust(Wire, frozen=True):
@@ -22,6 +27,7 @@ class MeshTrust(Wire, frozen=True):
 class LinkedTrust(Row, frozen=True):
     """The stored `MeshTrust` of a linked cluster. Its roots and revocations apply only to its own identities."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"is_working": WORKING_LEVEL}
     cluster: str
     trust_domain: str
     datacenter: str
@@ -33,3 +39,5 @@ class LinkedTrust(Row, frozen=True):
     """The fingerprint of the newest local root that the other cluster is known to trust."""
     exported_services: tuple[str, ...] = ()
     """The services that a peer exports to this cluster. Each has a virtual address. Not sent to proxies."""
+    is_working: bool = False
+    """Whether the cluster is known to have had a leader for long enough that its proxies could renew their leaves."""

@@ -17,9 +17,12 @@ from proxy.identity.ca_progress import RENEWAL_GRACE_S
 from proxy.identity.contexts import build_material
 from proxy.listeners import mesh as listeners
 from raftstate.model.rows.certificates import Leaf
+from raftstate.model.rows.intention import ALLOW, Intention
+from raftstate.model.rows.linked_trust import LinkedTrust
 from tests.support.promises import eventually
 from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.timing.loops import with_mesh
+from tests.support.trust.certs import TRUST_DOMAIN, TestCA
 
 HOUR_S = 3600.0
 
@@ -93,6 +96,30 @@ async def test_only_a_later_certificate_ends_a_session_whatever_the_clock_says(
     assert takes_calls(server) == [True]
     await server.push(leaf=later)
     hold(server, RENEWAL_GRACE_S)
+    assert takes_calls(server) == [False]
+
+
+@with_mesh
+async def test_a_caller_from_another_cluster_is_retired_only_while_that_cluster_works(mesh: Mesh) -> None:
+    ca, now = TestCA("eu", "eu.consul"), datetime.datetime.now(datetime.UTC)
+    eu = LinkedTrust("peer:eu", ca.trust_domain, "dc1", (ca.root_pem,))
+    us = LinkedTrust("peer:us", TRUST_DOMAIN, "dc1", (mesh.ca.root_pem,))
+    other = LinkedTrust("dc2", "dc2.consul", "dc2", (TestCA("dc2", "dc2.consul").root_pem,), is_working=True)
+    server = await mesh.member("backend", "backend-1", port=(await mesh.app()).port)
+    intention = Intention("web", "backend", action=ALLOW, source_peer="eu")
+    await server.push(linked_trust=(other, eu), intentions=(intention,))
+    short_lived = ca.leaf("web", "web-1", not_after=now + datetime.timedelta(seconds=120))
+    client = await mesh.member("web", "web-1", upstreams=("backend",), leaf=short_lived)
+    own = msgspec.structs.replace(client.sidecar.config.self, trust_domain=ca.trust_domain)
+    await client.push(self=own, roots=(ca.root_pem,), linked_trust=(us,))
+    await client.route("backend", msgspec.structs.replace(server.endpoint, cluster=us.cluster))
+    assert await client.ask() == b"hi\n"
+
+    await server.push(leaf=leaf(mesh, "backend", issued_in_s=180, ends_in_s=HOUR_S))
+    hold(server, HOUR_S)
+    assert takes_calls(server) == [True]
+    await server.push(linked_trust=(other, msgspec.structs.replace(eu, is_working=True)))
+    hold(server, 0)
     assert takes_calls(server) == [False]
 
 

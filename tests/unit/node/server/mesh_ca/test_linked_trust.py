@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from cryptography import x509
 from msgspec.structs import replace
 
@@ -9,10 +10,13 @@ from node.host.x509 import key_id_of
 from node.security.ca.signing import create_root, new_key
 from node.server.mesh_ca.linked_trust import roots_problem
 from raftstate.clock import utc_now
+from raftstate.model.levels import level_required_by_value
+from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.link import Link
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.peering import ACTIVE, PeerDescription, Peering
 from raftstate.state import commands as c
+from raftstate.state.linked_trust import LinkedTrusts
 from tests.support.state.log import Log
 from tests.support.trust.certs import TestCA
 
@@ -46,3 +50,11 @@ def test_trust_belongs_to_one_link_and_a_peer_needs_its_own_trust_domain() -> No
 
     log.do(c.SetLink(Link("dc2", "rebuilt")))
     assert log.ask("connect.linked_trust").value == []
+
+
+def test_a_row_has_the_digest_of_the_last_release_until_its_cluster_counts_as_working() -> None:
+    row, table = LinkedTrust("dc2", "two.consul", "dc2", ("PEM",), (Revocation("service", "web"),)), LinkedTrusts([])
+    released = msgspec.to_builtins(row)
+    del released["IsWorking"]
+    assert table.digest_input("dc2", row) == released
+    assert level_required_by_value(c.SetLinkedTrust(replace(row, is_working=True))).level == 10
