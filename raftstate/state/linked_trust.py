@@ -124,9 +124,14 @@ def published(store: Store, cluster: str) -> ReadResult:
         trust = MeshTrust(
             bundle.trust_domain,
             tuple(root.root_cert for root in bundle.roots),
-            tuple(Revocation(row.kind, row.value, row.service) for row in in_order(store.revocations.rows)),
+            tuple(map(_published_revocation, in_order(store.revocations.rows))),
             fingerprint(stored.roots[0]) if stored is not None else "",
             tuple(exported_to(store, peer)) if peer else (),
         )
     exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
     return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST, *exports)
+
+
+def _published_revocation(row: Revocation) -> Revocation:
+    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number."""
+    return Revocation(row.kind, row.value, row.service, node=row.node, service_id=row.service_id)

@@ -169,3 +169,28 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         await from_eu.closed()
         await to_eu.closed()
         assert await web_eu.call("api") == ""
+
+
+@pytest.mark.parametrize("link", ["federation", "peering"])
+async def test_an_envoy_that_is_revoked_on_its_node_gets_no_calls_from_another_cluster(
+    tmp_path: Path, link: str
+) -> None:
+    need_envoy()
+    async with federation(tmp_path, datacenters=0) as fed, AsyncExitStack() as stack:
+        dc1 = fed.add("dc1", xds=True)
+        dc2 = fed.add("dc2", xds=True, **({"join": "dc1"} if link == "federation" else {"has_key": False}))
+        await asyncio.gather(dc1.start(), dc2.start())
+        if link == "peering":
+            await peer(dc2, dc1, "eu", "us")
+            await export(dc2, us=["db"])
+        await allow(dc2, "web", "db", **({"Peer": "us"} if link == "peering" else {}))
+        await EnvoyWorkload(stack, dc2, "db").run()
+        cluster = {"DestinationPeer": "eu"} if link == "peering" else {"Datacenter": "dc2"}
+        web = await EnvoyWorkload(stack, dc1, "web").run(db={"DestinationName": "db", **cluster})
+        connection = await live(web, "db", "db@dc2")
+
+        await dc2.put("/v1/connect/revocations", {"Kind": "node-instance", "Value": "db-1", "Node": "server-1"})
+        await web.until_reply("db", "")
+        await connection.closed()
+        await lictor(dc2, "identity", "restore", "-service-id", "db-1", "-node", "server-1")
+        await web.until_reply("db", "db@dc2")
