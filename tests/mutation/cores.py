@@ -63,7 +63,9 @@ SAFETY_SUBJECTS = {
         (
             "tests/unit/node/api/http/acl",
             "tests/unit/node/api/http/test_hidden_from_diagnosis.py",
+            "tests/unit/node/api/http/reads/test_call_viewer.py",
             "tests/unit/node/backend/acl",
+            "tests/unit/node/processes/startup/test_servers_access.py",
             "tests/unit/node/security/login",
             "tests/unit/node/server/acl_management",
             *_files("tests/unit/node/", "agent/test_sidecar_tokens server/backend/test_backend"),

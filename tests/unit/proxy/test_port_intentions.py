@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from proxy.authz import compile_policy
-from raftstate.model.rows.intention import ALLOW, DENY, HTTPMatch, Intention, Permission, as_stored, as_written
+from raftstate.model.rows.intention import (
+    ALLOW,
+    DENY,
+    HTTPMatch,
+    Intention,
+    Permission,
+    as_stored,
+    as_written,
+    keeps_ports,
+)
 from raftstate.model.values.identity import Identity
 
 ALLOWS = Intention("web", "api", action=ALLOW, ports=("metrics",))
@@ -33,3 +44,10 @@ def test_which_ports_are_allowed(rows: list[Intention], allowed: set[str]) -> No
     }
     assert {port for port, decision in decisions.items() if decision.allowed} == allowed
     assert decisions["metrics"].permissions == rows[0].permissions
+
+
+@pytest.mark.parametrize(("stored", "written"), list(product((ALLOW, DENY), repeat=2)))
+def test_a_write_without_ports_opens_none(stored: str, written: str) -> None:
+    """Only a deny that replaces an allow drops them, because the allow has denied all other ports."""
+    is_kept = keeps_ports(denied=stored == DENY, denies=written == DENY)
+    assert is_kept == ((stored, written) != (ALLOW, DENY))

@@ -13,7 +13,7 @@ from proxy.admission.traffic import InboundTraffic
 from proxy.authz import Request
 from proxy.config.configuration import Configuration
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar import AppPort, SidecarUpdate
 from raftstate.model.rows.intention import AUDIT, ENFORCE, RECORD, HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
 from tests.support.envoy.xds import make_snapshot
@@ -23,7 +23,7 @@ READS = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(m
 
 
 class Sidecar:
-    def __init__(self, mode: str = ENFORCE, **registration: str) -> None:
+    def __init__(self, mode: str = ENFORCE, **registration: Any) -> None:
         self.config = Configuration()
         self.metrics = Metrics()
         self.callers = InboundTraffic(self.config, self.metrics).callers
@@ -96,3 +96,16 @@ async def test_a_decision_is_reused_until_the_policy_changes_or_the_cache_is_ful
     assert authorize(WEB) is first
     authorize(Identity("one-more"))
     assert authorize(WEB) is not first
+
+
+async def test_claim_headers_are_stripped_on_every_port_that_is_not_declared_as_tcp() -> None:
+    ports = AppPort("main", 80, "tcp"), AppPort("raw", 81, "tcp", opaque=True)
+    for port, expected in (("", True), ("main", True), ("raw", False)):
+        sidecar = Sidecar(protocol="tcp", port_name=port, ports=ports)
+        sidecar.push(intentions=(), default_allow=True)
+        decision = sidecar.authorizer.authorize(WEB)
+        assert not sidecar.authorizer.needs_http(decision)
+        sidecar.config.claim_headers = frozenset({b"x-user"})
+        assert sidecar.authorizer.needs_http(decision) == expected, port
+    sidecar.config.self = None
+    assert sidecar.authorizer.needs_http(decision)

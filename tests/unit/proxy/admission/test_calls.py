@@ -15,10 +15,11 @@ from msgspec.structs import replace
 from proxy.clusters.probe import probe_instance
 from proxy.listeners import mesh as listeners
 from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.proxy.sidecar import AppPort
 from raftstate.model.rows.certificates import Revocation
-from raftstate.model.rows.intention import AUDIT, ENFORCE, HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import AUDIT, ENFORCE, HTTPMatch, Intention, Permission, as_stored
 from tests.support.promises import PATIENCE_S, eventually
-from tests.support.sidecars.agentless import Member, Mesh, hang_up
+from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming
 from tests.support.trust.tls_peers import context
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -219,3 +220,37 @@ async def test_a_call_beyond_the_limit_or_to_an_unknown_port_is_refused() -> Non
             assert reason in probe.text
         server.sidecar._inbound.terminate_all("unlinked")
         await until_closed(connection)
+
+
+async def test_a_call_reaches_the_port_that_its_caller_takes_for_the_default_if_that_is_allowed() -> None:
+    async with Mesh() as mesh:
+        client, server, default = await mesh.pair(naming("default"))
+        admin = await mesh.app(naming("admin"))
+        ports = AppPort("main", default.port, "tcp"), AppPort("admin", admin.port, "tcp")
+        await register(server, port_name="main", ports=ports)
+
+        async def reached(port: str) -> bytes:
+            await client.route("backend", server.endpoint, default_ports={"backend": port})
+            return (await client.ask()).partition(b":")[0].strip()
+
+        assert [await reached(port) for port in ("", "main", "admin", "other")] == [b"default"] * 2 + [b"admin", b""]
+        await server.push(intentions=(as_stored(Intention("web", "backend", action="allow", ports=("main",))),))
+        assert [await reached(port) for port in ("main", "admin")] == [b"default", b""]
+
+
+@pytest.mark.parametrize(("protocol", "response"), [("http", b"HTTP/1.1 403"), ("tcp", b"")])
+async def test_only_an_http_service_responds_to_a_denied_caller_until_it_is_allowed(
+    protocol: str, response: bytes
+) -> None:
+    async with Mesh() as mesh:
+        _, server, _ = await mesh.pair()
+        await register(server, protocol=protocol)
+        await server.push(intentions=())
+        reader, writer = await connect(server, "http/1.1")
+        writer.write(b"GET / HTTP/1.1\r\nHost: backend\r\n\r\n")
+        line = b""
+        with suppress(ConnectionError):
+            line = await asyncio.wait_for(reader.readline(), PATIENCE_S)
+        assert line[:12] == response
+        await server.allow("web")
+        await until_closed((reader, writer))

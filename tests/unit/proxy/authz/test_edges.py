@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from proxy.authz import Request, compile_policy
+from proxy.authz import Decision, Request, compile_policy
 from proxy.authz.gateways import TrustedGateways
 from proxy.authz.intentions import denied_on_tcp_port
 from proxy.authz.jwks import BadSignature, NoSigningKey, read_key_set, verified_claims
@@ -14,10 +14,11 @@ from proxy.authz.jwt import JwtRejected
 from proxy.authz.jwt_locations import TokenLocation
 from proxy.authz.overrides import instance_overrides
 from proxy.authz.permission import check_permission
-from proxy.authz.reasons import cause_of
+from proxy.authz.reasons import cause_of, peer_cause_of
 from proxy.authz.request import plain_path_length
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.proxy.traffic import PeerCause
 from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtLocation, JwtRequirement, NamedLocation, ProviderRef
 from raftstate.model.values.identity import Identity
@@ -106,3 +107,30 @@ def test_only_an_unknown_key_asks_for_a_refresh() -> None:
 def test_a_challenge_keeps_what_a_quoted_string_may_contain() -> None:
     (challenge,) = JwtRejected(' ~"\\\n\x7f', 1).reply().headers.values(b"www-authenticate")
     assert challenge.endswith(b"error_description=\" ~''''\"")
+
+
+@pytest.mark.parametrize(
+    ("row", "cause"),
+    [
+        (Intention("web", "api", action=DENY), PeerCause.EXACT_INTENTION),
+        (Intention("web", "api", action=DENY, ports=("admin",)), PeerCause.PORTS),
+        (None, PeerCause.OTHER_DENIAL),
+        (Intention("web", "api", action=ALLOW), PeerCause.OTHER_DENIAL),
+        (Intention("*", "api", action=DENY), PeerCause.OTHER_DENIAL),
+        (Intention("web", "API", action=DENY), PeerCause.OTHER_DENIAL),
+        (Intention("web", "api", action=DENY, source_service="web"), PeerCause.OTHER_DENIAL),
+        (Intention("web", "api", action=DENY, destination_service="api"), PeerCause.OTHER_DENIAL),
+        (Intention("web", "api", action=DENY, source_peer="eu"), PeerCause.OTHER_DENIAL),
+        (Intention("web", "api", action=DENY, permissions=(Permission(DENY),)), PeerCause.OTHER_DENIAL),
+    ],
+)
+def test_a_caller_is_told_of_an_intention_only_if_that_names_just_the_two_services(
+    row: Intention | None, cause: PeerCause
+) -> None:
+    assert peer_cause_of(Decision(False, row, "denied"), "web", "api") == cause
+
+
+def test_only_the_target_of_a_connect_to_a_host_is_no_path() -> None:
+    assert (Request("CONNECT", "db:5432").path, Request("CONNECT", "db:5432").ambiguity) == ("", "")
+    assert Request("CONNECT", "/public/../admin").path == "/admin"
+    assert Request("GET", "db:5432").ambiguity

@@ -103,3 +103,9 @@ def test_waiting_requests_and_absent_keys_are_bounded(monkeypatch: pytest.Monkey
     for key in "bac":
         refreshes.record_wait_ended(("okta", key))
     assert [key for key in "abc" if refreshes.wait_for([("okta", key)])] == ["b"]
+
+
+def test_a_key_that_was_never_missed_is_awaited_from_the_clocks_start() -> None:
+    refreshes = KeyRefreshes(lambda: 0.0)
+    refreshes.set_providers([provider(refreshes=1)])
+    assert refreshes.wait_for([("okta", "a")]) is not None

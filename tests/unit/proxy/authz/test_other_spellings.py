@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 
 from node.api.envoy import rbac
+from node.api.envoy.applicable_intentions import intentions_for
 from node.api.envoy.callers import Caller, CallerAccess
 from proxy.authz import compile_policy
 from proxy.authz.other_spellings import destination_of, source_of
@@ -107,3 +108,9 @@ def test_envoy_knows_what_is_left_after_another_spelling_has_denied_a_path() -> 
     assert all_but_a.permissions("web", "") == all_but_a.permissions("Web", "")
     assert access("Web backend deny").revokes_from(all_but_a, Caller("web", ""))
     assert not access("Web backend /a", "* backend /b").admits("web"), "two limits are not intersected"
+
+
+@pytest.mark.parametrize(("spelling", "action"), [("backend", "allow"), ("Backend", "deny")])
+def test_envoy_knows_the_spelling_of_a_service_whose_instance_has_the_same_name(spelling: str, action: str) -> None:
+    row = Intention("web", "backend", destination_service=spelling, action="allow")
+    assert [item.action for item in intentions_for("backend", "backend", [row], False)] == [action]

@@ -237,3 +237,10 @@ def test_the_least_recently_dialed_instance_goes_first_and_a_dropped_one_in_both
     c.cache.watch((key(0), True), SessionSource(), CHAIN, FOREVER, None)
     c.cache.drop(key(0))
     assert (c.take(0), c.take(0, http2=True)) == (None, None)
+
+
+def test_only_so_many_live_connections_of_an_instance_are_watched() -> None:
+    c = Clocks()
+    for _ in range(SESSIONS_PER_PEER + 1):
+        c.cache.watch((key(), False), SessionSource(), CHAIN, FOREVER, None)
+    assert [c.take() is not None for _ in range(SESSIONS_PER_PEER + 1)] == [True] * SESSIONS_PER_PEER + [False]

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from proxy.clusters.external import addresses as host_addresses
+from proxy.clusters.probe import probe_instance
 from proxy.net.tcp import Address
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalTls
 from raftstate.model.proxy.plan import Match
@@ -298,3 +299,17 @@ async def test_a_name_that_resolves_to_this_host_is_not_dialed(monkeypatch: pyte
         await way.lead(outside("db", port, host="db.example"))
         assert await way.caller.ask() == b""
         assert "a loopback address" in await trouble(way, way.endpoint("db"))
+
+
+async def test_a_call_must_name_an_external_service_and_a_port_that_it_has() -> None:
+    async with Mesh() as mesh, egress(mesh) as way:
+        await way.lead(outside("db", (await mesh.app()).port))
+        for service, port, reason in (
+            ("db", "admin", "the external service db has no port named admin"),
+            ("db", "a" * 81, f"the external service db has no port named {'a' * 80}"),
+            ("mail", "admin", "this is egress, not mail/admin"),
+            ("egress", "", "egress-1 is a gateway, so callers must name an external service"),
+        ):
+            endpoint = msgspec.structs.replace(way.endpoint(service), port_name=port)
+            probe = await probe_instance(mesh.ca.leaf("web", "one"), [mesh.ca.root_pem], endpoint, time.time())
+            assert probe.text.endswith(reason)

@@ -116,6 +116,15 @@ def test_a_voter_that_stores_chunks_excuses_a_late_commit(is_done: bool) -> None
     assert node.core.plan_for_stall().end_at == node.now + STALL_S_MAX
 
 
+def test_a_check_that_confirms_all_chunks_counts_as_progress() -> None:
+    node = sender(snapshot(5))
+    node.write(b"late")
+    node.hear("ccc")
+    node.now += UNCOMMITTED_S_MAX - 1
+    assert ask(node, 2, round_=3) == CHUNKS[2:4]
+    assert node.core.plan_for_stall().end_at == node.now + STALL_S_MAX
+
+
 @pytest.mark.parametrize(("snapshot_bytes", "silent_s", "log_start"), [(6, 0, 2), (5, 0, 5), (6, 2, 5)])
 def test_the_log_is_kept_for_a_live_follower_unless_the_snapshot_is_smaller(
     snapshot_bytes: int, silent_s: float, log_start: int

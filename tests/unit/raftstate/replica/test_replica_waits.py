@@ -308,3 +308,13 @@ async def test_a_leader_that_has_stepped_down_waits_for_no_election_among_stoppe
     waits.membership.peer_lost("c")
     with pytest.raises(TransferFailed, match="no other voter is connected"):
         await waits.result(transfer)
+
+
+async def test_a_writes_duration_counts_from_its_proposal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftstate.replica.pending_writes._COMMIT", durations := Mock())
+    pending = PendingWrites(lambda: 12)
+    write = asyncio.get_running_loop().create_future()
+    pending.add(write, deadline=15, timeout_s=5)
+    pending.remove(write)
+    pending.stop()
+    durations.observe.assert_called_once_with(2)

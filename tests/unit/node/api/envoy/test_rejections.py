@@ -115,12 +115,16 @@ def test_a_path_stops_being_exposed_even_if_the_change_is_rejected(envoy: Envoy)
 
 def test_after_an_agent_restart_a_rejection_closes_only_newly_withdrawn_access(envoy: Envoy) -> None:
     version = envoy.session._versions[types.LISTENER][types.MESH_LISTENER]
-    for intentions, stays in (((ALLOW, OTHER), True), ((OTHER,), False)):
+    for intentions, state, stays in (
+        ((ALLOW, OTHER), version, True),
+        ((OTHER,), version, False),
+        ((ALLOW, OTHER), f"invalid{version}", False),
+    ):
         again = Envoy(Session("backend-1-sidecar-proxy"))
         again.has, again.refuses = dict(envoy.has), lambda name, resource: name == types.MESH_LISTENER
         snapshot = make_snapshot(*intentions, protocol="http2", upstreams=())
         again.session.update(SidecarUpdate(version=1, **msgspec.structs.asdict(snapshot)))
-        brought = {types.MESH_LISTENER: version}
+        brought = {types.MESH_LISTENER: state}
         again.session.request(messages.DeltaRequest(type_url=types.LISTENER, initial_resource_versions=brought))
         again.follow()
         assert again.session.rejection_summary

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import base64
+import json
+import zlib
+
 import pytest
 
 from node.api.envoy import types
-from node.api.envoy.callers import CallerAccess, FilterChains
-from node.api.envoy.delta import Push
+from node.api.envoy.callers import CHAINS_MAX, STATE_BYTES_MAX, Caller, CallerAccess, FilterChains
+from node.api.envoy.delta import PENDING_MAX, Push
 from node.api.envoy.rejections import REASON_CHARS_MAX, Rejections, deny_all
 from node.api.envoy.remote_callers import snapshots_for_callers
 from raftstate.model.rows.intention import Intention, Permission
@@ -153,3 +157,32 @@ def test_an_earlier_stream_is_compared_even_if_the_configuration_arrives_first(
     later.update(allowing(callers), {})
     assert later.resume(earlier.state())
     assert (later.access_unchanged, set(earlier.all()) <= set(later.all())) == (is_unchanged, is_unchanged)
+
+
+def packed(rows: list, padding: int = 0) -> str:
+    return base64.urlsafe_b64encode(zlib.compress(json.dumps([7, rows]).encode() + b" " * padding)).decode()
+
+
+def test_an_invalid_state_changes_no_chain_and_proves_nothing() -> None:
+    access = allowing("web")
+    row = ["web", "", 7, access.digest(Caller("web", ""))]
+    invalid = ("", "é", "AAAA", packed([row[:3]]), packed([row] * (CHAINS_MAX + 1)), packed([row], STATE_BYTES_MAX))
+    for state in (*invalid, packed([row] * CHAINS_MAX)):
+        chains = FilterChains()
+        chains.update(access, {})
+        before = chains.all()
+        is_valid = state not in invalid
+        assert (chains.resume(state), chains.access_unchanged, chains.all() != before) == (is_valid,) * 3
+
+
+def test_only_so_many_pushes_await_their_acknowledgement() -> None:
+    """An acknowledgement of a forgotten one proves nothing, so a later rejection closes the listener."""
+    for later, is_forgotten in ((PENDING_MAX - 1, False), (PENDING_MAX, True)):
+        rejections = Rejections("sidecar")
+        resources = {types.LISTENER: {types.MESH_LISTENER: {}}}
+        access = allowing("web")
+        for nonce in range(1 + later):
+            push = Push(types.LISTENER, str(nonce), (types.MESH_LISTENER,), ())
+            rejections.record_push(push, resources[types.LISTENER], access)
+        rejections.accept(types.LISTENER, "0", [types.MESH_LISTENER])
+        assert rejections.fail_closed(types.LISTENER, [types.MESH_LISTENER], resources, access) == is_forgotten

@@ -62,3 +62,17 @@ def test_a_later_stream_drains_only_the_chains_that_lost_access() -> None:
     state = tracked(make_snapshot(ANYONE, WEB_OF_EU, linked_trust=LINKED)).state("local")
     assert RemoteCallers().resume(state) == "local"
     assert generations(tracked(make_snapshot(WEB_OF_EU, linked_trust=LINKED), state)) == {"dc2": 1, "peer:eu": 0}
+
+
+def test_access_counts_as_unchanged_only_if_the_state_of_every_cluster_proves_it() -> None:
+    def is_unchanged(snapshot: Snapshot, state: str) -> bool:
+        callers = RemoteCallers()
+        callers.resume(state)
+        return callers.update(callers.receive(snapshot))
+
+    before = make_snapshot(ANYONE, WEB_OF_EU, linked_trust=LINKED)
+    state = tracked(before).state("local")
+    assert is_unchanged(before, state)
+    assert not is_unchanged(make_snapshot(WEB_OF_EU, linked_trust=LINKED), state)
+    assert not is_unchanged(make_snapshot(ANYONE, WEB_OF_EU, linked_trust=LINKED[1:]), state)
+    assert not is_unchanged(before, state[:-20]), "the last cluster's state is invalid"

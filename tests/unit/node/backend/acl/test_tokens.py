@@ -16,7 +16,7 @@ from node.backend.acl import host_tokens, tokens
 from node.backend.acl.access_control import AccessControl
 from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.acl.management_token import load_secret
-from node.backend.acl.token_versions import TokenLookups, unconfirmed_versions
+from node.backend.acl.token_versions import TokenLookups, unconfirmed_versions, version_of
 from node.backend.acl.tokens import TokenResolver, hash_secret, principal_of
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, OutdatedToken, PkiError, Refused
@@ -221,3 +221,8 @@ def test_a_task_that_outlives_its_request_sends_no_versions_and_uses_local_token
         task = copy_context()
         assert task.run(unconfirmed_versions)
     assert (task.run(unconfirmed_versions), lookups.at_leader) == ((), False)
+
+
+def test_a_tokens_version_is_the_one_that_the_previous_release_computes() -> None:
+    """Otherwise, the leader would take every copy on a node of the other release for outdated."""
+    assert version_of(Grants("accessor")).hex() == "603e34222d3ebe4eb819af3359b6109c"

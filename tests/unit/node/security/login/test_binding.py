@@ -94,6 +94,7 @@ def test_a_name_built_from_claims_must_be_valid(team: str) -> None:
         (rule("role", "a", "valeu.team == x"), "neither value.NAME nor list.NAME"),
         (rule("role", "a", "value == x"), "neither value.NAME nor list.NAME"),
         (rule("role", "a", "value.team =="), "Selector is invalid"),
+        (rule("role", "a", "list.groups == x"), "compares a list"),
         (rule("role", "a", variables="x"), "BindVars"),
         (rule("templated-policy", "builtin/x"), "no such ACL templated policy"),
         (rule("templated-policy", "builtin/service"), "needs TemplateVariables"),

@@ -24,7 +24,15 @@ SERVER = "server.dc1.consul"
 Issued = tuple[x509.Certificate, Any]
 
 
-def issue(name: str, issuer: Issued | None = None, *, ca: bool = False, days: int = 1, key: Any = None) -> Issued:
+def issue(
+    name: str,
+    issuer: Issued | None = None,
+    *,
+    ca: bool = False,
+    days: int = 1,
+    key: Any = None,
+    has_names: bool = True,
+) -> Issued:
     """Return a certificate with as few extensions as a private CA may give it."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject, end = x509.Name.from_rfc4514_string(f"CN={name}"), utc_now() + datetime.timedelta(days=days)
@@ -32,7 +40,8 @@ def issue(name: str, issuer: Issued | None = None, *, ca: bool = False, days: in
         issuer[0].subject if issuer else subject, subject, key.public_key(), 1, end - datetime.timedelta(days=9), end
     )
     builder = builder.add_extension(x509.BasicConstraints(ca, None), critical=False)
-    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
+    if has_names:
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
     return builder.sign(issuer[1] if issuer else key, hashes.SHA256()), key
 
 
@@ -97,3 +106,13 @@ def test_an_unusable_certificate_is_an_error_only_without_another_way_to_join(tm
     assert "any host with `encrypt` can become a server" in warnings[0]
     with pytest.raises(PkiError, match=f"is not a certificate for {SERVER}"):
         usable_certificates(agent_of(config), warnings.append)
+
+
+def test_a_certificate_without_names_is_not_a_servers(tmp_path: Path) -> None:
+    assert files(tmp_path, issue(SERVER, CA, has_names=False)).own_role() == "client"
+
+
+def test_a_server_of_another_datacenter_needs_that_datacenters_name(tmp_path: Path) -> None:
+    own, other = (files(tmp_path / name, issue(f"server.{name}.consul", CA)) for name in ("dc1", "dc2"))
+    assert [own.verify(other.sign(b""), b"", name) for name in ("DC2", "dc3", "")] == ["server", "client", "client"]
+    assert own.verify(own.sign(b""), b"", "dc2") == "client"

@@ -19,6 +19,7 @@ from node.server.acl_management.batch_writes import BatchWrites, writes_reserved
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.state import commands as c
+from raftstate.state.request_ids import split_digest
 from tests.support.api.acl import ROOT
 from tests.support.api.local_backend import LocalBackend
 
@@ -64,6 +65,9 @@ async def test_only_a_number_in_the_reset_file_repeats_a_bootstrap(tmp_path: Pat
     for text, index in {"9" * 18: 10**18 - 1, "9" * 19: 0, "-1": 0, "²": 0}.items():
         file.write_text(text)
         assert await applied(tmp_path, command) == [c.BootstrapACL(command.token, index)]
+    file.write_bytes(b"\xff")
+    with pytest.raises(Refused, match=RESET_FILE):
+        await applied(tmp_path, command)
     file.unlink()  # a bootstrap that did not succeed has left it
     file.mkdir()
     with pytest.raises(Refused, match="cannot be read"):
@@ -79,3 +83,14 @@ async def test_a_secondary_deletes_the_global_tokens_of_an_auth_method_first(tmp
         }
         first = [c.DeleteGlobalLoginTokens("okta")] if is_secondary and locality == "global" else []
         assert await applied(tmp_path, command, rows=rows) == [*first, command]
+
+
+async def test_a_retry_is_identified_by_the_request_before_its_secret_is_sealed(tmp_path: Path) -> None:
+    backend = LocalBackend()
+    apply = AsyncMock(return_value=Mock(refusal=None))
+    writes = AclWrites(apply, TokenResolver(backend, management_secret=ROOT), backend.secrets, tmp_path, AsyncMock())
+    for secret, digest in (("one", ""), ("one", ""), ("two", ""), ("one", "given")):
+        await writes.run(encode_write(ROOT, c.UpsertToken(Token(ROOT, hash_secret(secret))), "id", secret, digest))
+    first, retry, other, given = (split_digest(item.kwargs["request_id"]) for item in apply.await_args_list)
+    assert first == retry != other
+    assert given == ("id", b"given")

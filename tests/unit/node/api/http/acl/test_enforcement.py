@@ -323,3 +323,24 @@ async def test_every_renewal_is_authorized(tmp_path: Path) -> None:
         await ask(node, "PUT", "/v1/catalog/register", ROOT, json={"Node": "n2", "Address": "::1"})
         (await node.backend.apply(SessionCreate(Session(id, "n2", node_checks=())))).unwrap()
         assert [await renew(token) for token in (other, owner, other, owner)] == [403, 200, 403, 200]
+
+
+async def test_a_transaction_reports_a_hidden_row_as_missing_only_to_a_reader_of_its_node(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        service = {"ID": "one", "Service": "secret"}
+        await put(node, "/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1", "Service": service})
+
+        async def errors(rules: str, *verbs: str) -> list[str]:
+            ops = [{"Service": {"Verb": verb, "Node": "n", "Service": {"ID": "one"}}} for verb in verbs]
+            _, text, _ = await ask(node, "PUT", "/v1/txn", await token_with(node.backend, rules), json=ops)
+            assert "secret" not in text
+            return [error["What"].rpartition("lacks permission ")[2] for error in json.loads(text)["Errors"]]
+
+        may_not_write = "'node:write' on \"n\""
+        assert await errors("", "get", "delete") == ["'node:read' on \"n\"", may_not_write]
+        assert await errors('node "n" { policy = "read" }', "get", "delete") == [
+            'service "one" on node "n" doesn\'t exist',
+            may_not_write,
+        ]
+        (error,) = await errors('node "n" { policy = "write" }', "set")
+        assert "exist" not in error, "a write is denied, because it would create a missing row"
