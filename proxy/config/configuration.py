@@ -153,7 +153,8 @@ class Configuration:
         if self._store_sections(update, "trust") or update.jwt_providers is not None:
             changed |= self._update_claim_headers()
         changed |= self._apply_policy(update, update.default_allow)
-        if self._store_sections(update, "revocations") or new_links:
+        new_linked_revocations = new_links and _revocations_of(linked_before) != _revocations_of(self.linked_trust)
+        if self._store_sections(update, "revocations") or new_linked_roots or new_linked_revocations:
             self.revoked = Revoked(self.revocations or (), self.linked_trust)
             changed.add(REVOCATIONS)
         if self._store_sections(update, "shares"):
@@ -265,3 +266,7 @@ class Configuration:
 def _roots_of(linked: tuple[LinkedTrust, ...]) -> list[tuple[str, str, str, tuple[str, ...]]]:
     """Return the part of the linked clusters' trust that the TLS contexts are built from."""
     return [(row.cluster, row.trust_domain, row.datacenter, row.roots) for row in linked]
+
+
+def _revocations_of(linked: tuple[LinkedTrust, ...]) -> list[tuple[Revocation, ...]]:
+    return [row.revocations for row in linked]
