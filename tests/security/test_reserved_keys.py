@@ -1,4 +1,4 @@
-"""Events and coordinates are stored as keys, but a permission for keys does not reveal them."""
+"""Events, coordinates and some secrets are stored as keys, but a permission for keys does not reveal them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from node.observability.audit_log.actors import KEY as AUDIT_LOG_KEY
+from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.state.kv_queries import SMALL_VALUE_BYTES_MAX
 from tests.support.nodes.federation import federation
 
@@ -39,3 +41,20 @@ async def test_stored_events_and_coordinates_need_their_own_permissions(tmp_path
             for node in dc1.nodes:
                 outcome = await dc1.put("/v1/txn", [{"KV": {"Verb": "get-tree", "Key": ""}}], node=node, token=token)
                 assert [result["KV"]["Key"] for result in outcome["Results"]] == ["_"]
+
+
+@pytest.mark.slow
+async def test_stored_secrets_need_the_permission_for_a_snapshot(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        dc1 = fed["dc1"]
+        ordinary = ["_lictor/internal/level", "_lictor/internal/l?recurse", "_lictor/?recurse"]
+        secret = [f"{AUDIT_LOG_KEY}?raw", NODE_CA_KEY, "_lictor/internal/?recurse", "_lictor/internal/a?recurse"]
+        for access, expected in (("write", []), ("read", secret)):
+            await dc1.put("/v1/acl/policy", {"Name": access, "Rules": f'{EVERYTHING} acl = "{access}"'})
+            token = (await dc1.put("/v1/acl/token", {"Policies": [{"Name": access}]}))["SecretID"]
+            for node in dc1.nodes:
+                responses = {
+                    path: await dc1.request("GET", f"/v1/kv/{path}", node=node, token=token)
+                    for path in ordinary + secret
+                }
+                assert [path for path, response in responses.items() if response.status == 403] == expected
