@@ -12,6 +12,7 @@ from node.api.http.requests.context import OPERATOR_READ, OPERATOR_WRITE, Contex
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.api.http.responses.respond import json_response
 from node.api.http.writes import revoking
+from node.api.http.writes.native_instances import native_problem
 from node.api.http.writes.revoking import ON_NODE, REVOCATION_KINDS, RevocationBody
 from node.api.http.writes.writing import body_as
 from raftstate.model.rows.certificates import Revocation
@@ -48,7 +49,7 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.kind not in ("serial", ON_NODE) and not await revoking.is_registered(ctx, body):
         headers[UNREGISTERED_HEADER] = "true"
     if body.kind == "instance" and (instances := await revoking.revoked_instances(ctx, body)):
-        if problem := revoking.native_problem(instances):
+        if problem := native_problem(instances):
             warn(problem)
         nodes = [row.node for row in instances]
         headers[MATCHED_HEADER] = json.dumps({"Count": len(nodes), "Nodes": nodes[:MATCHED_NODES_MAX]})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -84,17 +83,6 @@ async def revoked_instances(ctx: Context, body: RevocationBody) -> list[CatalogS
     except (NodeError, TimeoutError):
         return []
     return [row for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
-
-
-def native_problem(instances: Iterable[CatalogService]) -> str:
-    """Return why a rule for one of these instances does not match its calls; empty if it does."""
-    for row in instances:
-        if row.service_connect.get("Native"):
-            return (
-                f"{row.service_name}:{row.service_id} is a native application, whose certificate names no instance, "
-                f"so this does not stop its calls; name the whole service {row.service_name} instead"
-            )
-    return ""
 
 
 async def is_registered(ctx: Context, body: RevocationBody) -> bool:
