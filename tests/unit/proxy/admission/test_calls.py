@@ -212,6 +212,7 @@ async def test_a_call_beyond_the_limit_or_to_an_unknown_port_is_refused() -> Non
     async with Mesh() as mesh:
         client, server, _ = await mesh.pair()
         await register(server, config={"max_inbound_connections": 1})
+        assert not server.sidecar._inbound.was_called
         connection = await client.talk()
         assert server.sidecar._inbound.was_called
         for port, reason in (("", "limit of 1 active"), ("admin", "backend-1 has no port named admin")):
@@ -254,3 +255,15 @@ async def test_only_an_http_service_responds_to_a_denied_caller_until_it_is_allo
         assert line[:12] == response
         await server.allow("web")
         await until_closed((reader, writer))
+
+
+async def test_a_session_is_retired_only_if_its_certificate_ended_before_the_ca_last_worked() -> None:
+    async with Mesh() as mesh:
+        client, server, _ = await mesh.pair()
+        connection = await client.talk()
+        listener = server.sidecar._mesh
+        ((session, handshake),) = listener.sessions.items()
+        for later_s in (0, 1):
+            listener._retire_expired(handshake.expires_s + later_s)
+            assert session.core.draining == bool(later_s)
+        await hang_up(connection[1])

@@ -19,7 +19,16 @@ from proxy.authz.request import plain_path_length
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
 from raftstate.model.proxy.traffic import PeerCause
-from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import (
+    ALLOW,
+    ALLOW_JWT,
+    DENY,
+    HeaderMatch,
+    HTTPMatch,
+    Intention,
+    Permission,
+    display_action,
+)
 from raftstate.model.rows.jwt import JwtLocation, JwtRequirement, NamedLocation, ProviderRef
 from raftstate.model.values.identity import Identity
 from tests.support.trust.jwt import ISSUER, SIGNER, provider, refusal, request, tokens
@@ -134,3 +143,7 @@ def test_only_the_target_of_a_connect_to_a_host_is_no_path() -> None:
     assert (Request("CONNECT", "db:5432").path, Request("CONNECT", "db:5432").ambiguity) == ("", "")
     assert Request("CONNECT", "/public/../admin").path == "/admin"
     assert Request("GET", "db:5432").ambiguity
+
+
+def test_an_allow_that_needs_a_jwt_is_shown_as_an_allow() -> None:
+    assert [display_action(action) for action in (ALLOW_JWT, ALLOW, DENY, "")] == [ALLOW, ALLOW, DENY, ""]

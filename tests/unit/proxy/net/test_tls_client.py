@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ssl
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -12,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 from proxy.net.memory_file import memory_file
-from proxy.net.tls_client import context_without_cas, tls_client_context
+from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
 
 NOW = datetime.datetime.now(datetime.UTC)
 
@@ -55,3 +56,12 @@ def test_names_and_certificates_are_checked() -> None:
     assert context.verify_flags & (ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN) == (
         ssl.VERIFY_X509_PARTIAL_CHAIN
     )
+
+
+@pytest.mark.parametrize(
+    ("bundle", "error"),
+    [("", "no certificate"), ("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "damaged")],
+)
+def test_a_bundle_without_a_usable_certificate_is_rejected(bundle: str, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        trust_pem(context_without_cas(), bundle)

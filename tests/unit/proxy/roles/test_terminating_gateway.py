@@ -18,7 +18,7 @@ from proxy.net.tcp import Address
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalTls
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
-from raftstate.model.proxy.request_tests import Fault, RequestTests
+from raftstate.model.proxy.request_tests import RESET, ConnectionFault, Fault, RequestTests
 from raftstate.model.proxy.sidecar import Endpoint
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.egress import egress, outside, server_tls, serving_tls, trusting
@@ -313,3 +313,10 @@ async def test_a_call_must_name_an_external_service_and_a_port_that_it_has() -> 
             endpoint = msgspec.structs.replace(way.endpoint(service), port_name=port)
             probe = await probe_instance(mesh.ca.leaf("web", "one"), [mesh.ca.root_pem], endpoint, time.time())
             assert probe.text.endswith(reason)
+
+
+async def test_faults_of_connections_do_not_apply_to_an_external_service() -> None:
+    tests = (RequestTests("request-tests 'db'", time.time() + 60, connections=(ConnectionFault(action=RESET),)),)
+    async with Mesh() as mesh, egress(mesh) as way:
+        await way.lead(outside("db", (await mesh.app()).port, tests=tests))
+        assert await way.caller.ask() == b"hi\n"

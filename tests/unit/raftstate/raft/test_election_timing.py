@@ -109,6 +109,13 @@ def test_granting_a_vote_or_stepping_down_restarts_the_timeout() -> None:
     assert (voter.sleep_s, deposed.sleep_s) == (TIMEOUT_S, TIMEOUT_S)
 
 
+def test_refusing_a_vote_does_not_restart_the_timeout() -> None:
+    voter = follower(1)
+    voter.now += TIMEOUT_MIN_S
+    voter.core.receive("c", RequestVote(2, 1, 0))
+    assert (voter.core.term, voter.sleep_s) == (2, TIMEOUT_S - TIMEOUT_MIN_S)
+
+
 @pytest.mark.parametrize(("index", "members", "campaigns"), [(2, FIVE, False), (1, FIVE, True), (2, THREE, True)])
 def test_a_server_whose_log_lacks_a_known_membership_does_not_campaign(
     index: int, members: Members, campaigns: bool

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from node.api.envoy import lua, rbac, request_view
 from node.api.envoy.permissions import first_match_rules
+from node.api.envoy.stored_text import undecidable
 from proxy.authz import Request, compile_policy
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.normalization import RequestNormalization
@@ -152,3 +153,16 @@ def test_only_the_second_half_of_a_long_list_with_denials_becomes_one_rule(actio
     """A caller keeps its connections as long as it loses none of these rules."""
     permissions = tuple(Permission(action, HTTPMatch(path_exact=f"/{n}")) for n, action in enumerate(actions))
     assert len(first_match_rules(permissions)) == count
+
+
+@pytest.mark.parametrize(
+    ("regex", "doubtful"),
+    [
+        ("/k.*", []),
+        ("(?i)/k.*", [{"contains": "\N{KELVIN SIGN}"}, {"contains": "\N{LATIN SMALL LETTER LONG S}"}]),
+        ("/é.*", [{"contains": "\x7f"}]),
+        ("/[éa]", [{"safe_regex": {"regex": r"(?s).*[^\x00-\x7e].*"}}]),
+    ],
+)
+def test_envoy_doubts_only_the_texts_that_an_expression_could_read_differently(regex: str, doubtful: list) -> None:
+    assert undecidable(regex) == doubtful

@@ -12,6 +12,7 @@ import pytest
 from google.protobuf.struct_pb2 import Struct
 
 from node.api.envoy import jwt, rbac
+from node.api.envoy.permissions import first_match_rules
 from proxy.authz import Request, compile_policy
 from proxy.authz.claims import claim_at, claims_error
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
@@ -128,6 +129,21 @@ def test_both_proxies_require_a_token_for_the_same_requests(permissions: tuple[P
             allowed = policy.decide_request(WEB, "backend", "", sent).allowed
             may_be_stricter = allowed and ";" in path and method == "HEAD"
             assert may_be_stricter or admits(compiled, WEB, sent) == allowed, (sent, metadata)
+
+
+@pytest.mark.parametrize(
+    ("permissions", "is_needed"),
+    [
+        ((GUARDED_GET, allow()), True),
+        ((GUARDED_GET, allow("HEAD")), False),
+        ((allow("GET", path="/a/"), allow()), False),
+        ((allow("POST", token=True), allow()), False),
+    ],
+)
+def test_head_gets_a_condition_only_if_it_could_bypass_the_token_of_get(permissions: tuple, is_needed: bool) -> None:
+    (rule,) = first_match_rules(permissions)
+    _matches, _method, *for_head = rule["and_rules"]["rules"]
+    assert bool(for_head) == is_needed
 
 
 def configured(**fields: Any) -> dict:

@@ -24,6 +24,7 @@ from raftstate.model.rows.acl import (
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import MODE_KEY, Intention
 from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.acl_grants import resolve
 from tests.support.api.acl import ROOT, token_with
@@ -116,6 +117,19 @@ async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeyp
     replaced = StoredRows(AsyncMock(side_effect=lambda query, _: {"Name": "WEB"} if query == "config.get" else []))
     needed = await required_permissions(c.DeleteConfigEntry("service-defaults", "web"), replaced)
     assert [item.name for item in needed] == ["web", "WEB"]
+
+
+@pytest.mark.parametrize(
+    ("ignores_case", "name", "expected"), [(True, "N", ["N", "n"]), (True, "n", ["n"]), (False, "N", ["N"])]
+)
+async def test_a_node_needs_its_stored_spelling_only_where_case_is_ignored(
+    monkeypatch: pytest.MonkeyPatch, ignores_case: bool, name: str, expected: list[str]
+) -> None:
+    monkeypatch.setattr(StoredRows, "ignores_case", AsyncMock(return_value=ignores_case))
+    backend = await stored_state()
+    stored = LocalRows(AsyncMock(), lambda: backend.machine.store)
+    needed = await required_permissions(c.SessionCreate(Session(ROOT, name)), stored)
+    assert [item.name for item in needed] == expected
 
 
 @pytest.mark.parametrize(("ignores_case", "expected"), [(True, "service:Web service:web"), (False, "service:Web")])

@@ -126,6 +126,12 @@ async def test_a_watch_outlasts_an_outage_and_believes_only_a_deletion_that_is_n
     ]
 
 
+async def test_a_watch_believes_the_deletion_of_a_token_that_the_first_write_has_created() -> None:
+    results = [QueryResult(index, True, 0, value, "stale", index) for index, value in ((1, Grants("id")), (2, None))]
+    backend = SimpleNamespace(query=AsyncMock(side_effect=results))
+    assert await TokenResolver(backend).until_revoked("hash", lambda _: True) == "was deleted"
+
+
 @in_virtual_time
 async def test_a_watch_ends_at_the_expiry_and_never_for_the_management_token() -> None:
     backend = LocalBackend()

@@ -93,7 +93,10 @@ def test_only_a_valid_chain_to_the_ca_counts(tmp_path: Path) -> None:
 
 def test_without_verify_server_hostname_the_name_counts_if_the_own_certificate_has_it(tmp_path: Path) -> None:
     shared = replace(files(tmp_path / "shared", issue("any", CA)), verify_server_hostname=False)
-    named = replace(files(tmp_path / "named", issue(SERVER, CA)), verify_server_hostname=False)
+    intermediate = issue("intermediate", CA, ca=True)
+    named = replace(
+        files(tmp_path / "named", issue(SERVER, intermediate), intermediate), verify_server_hostname=False
+    )
     assert (shared.verify(shared.sign(b""), b""), named.verify(shared.sign(b""), b"")) == ("server", "client")
 
 

@@ -41,6 +41,13 @@ def test_empty_levels_are_removed_in_both_syntaxes(rules: str) -> None:
     assert parse_rules(without_empty_levels(rules)) == parse_rules('operator = "read"')
 
 
+def test_empty_levels_are_removed_from_rules_up_to_the_longest_valid_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    rules = 'operator = "read"\nmesh = ""'
+    monkeypatch.setattr("raftstate.acl.rules.RULES_CHARS_MAX", len(rules))
+    assert "mesh" not in without_empty_levels(rules)
+    assert without_empty_levels(f"{rules} ") == f"{rules} "
+
+
 async def test_an_empty_level_is_no_rule(tmp_path: Path) -> None:
     rules = 'operator = "read"\nmesh = ""\nacl = ""\nservice "web" { policy = "read" intentions = "" }'
     async with guarded(tmp_path) as node:

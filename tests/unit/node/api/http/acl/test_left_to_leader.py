@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import product
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL
+from node.api.http.writes.write_permissions import rules_for_leader
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.stored_rows import LocalRows
-from node.backend.acl.tokens import TokenResolver, caller_token, hash_secret
+from node.backend.acl.tokens import Principal, TokenResolver, caller_token, hash_secret
 from node.backend.interface import Applied
 from node.errors import NotApproved
+from raftstate.acl import DENY_ALL
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
@@ -102,3 +106,11 @@ async def test_the_node_decides_if_the_leader_cannot(tmp_path: Path, leader_allo
     async with api(tmp_path, leader_allows=leader_allows) as node:
         for path, body in WRITES:
             assert (await ask(node, "PUT", f"/v1/{path}", "owner", json=body))[0] == 200
+
+
+@pytest.mark.parametrize(("is_remote", "is_authorized"), list(product((False, True), repeat=2)))
+def test_the_leader_is_not_asked_again_nor_that_of_another_datacenter(is_remote: bool, is_authorized: bool) -> None:
+    ctx = Mock(is_remote=is_remote, **{"access.tokens.rules_of.return_value": b"rules"})
+    request = {PRINCIPAL: Principal("id", DENY_ALL), COMMAND_AUTHORIZED: is_authorized}
+    rules = rules_for_leader(ctx, request, c.DeregisterService("host", "web-1"))
+    assert rules == (b"" if is_remote or is_authorized else b"rules")
