@@ -49,6 +49,11 @@ def test_a_refusal_names_the_switch_only_if_that_would_help() -> None:
     assert VARIABLE not in CERTIFIED.refusal("server", Proof())
 
 
+def test_a_refusal_names_an_acl_token_only_if_that_would_help() -> None:
+    policies = CERTIFIED, replace(OPEN, auto_encrypt=True), replace(CERTIFIED, auto_encrypt=True)
+    assert ["acl.tokens.agent" in policy.refusal("client", Proof()) for policy in policies] == [False, False, True]
+
+
 def test_only_the_first_server_generates_random_keys() -> None:
     servers = {name: AgentInfo(name, name, True, bootstrap_expect=2) for name in "ab"}
     greetings = [Greeting(info, initial_servers=("a", "b")) for info in servers.values()]

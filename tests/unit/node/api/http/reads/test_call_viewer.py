@@ -80,3 +80,4 @@ def test_the_rows_of_hidden_services_become_one_without_a_name() -> None:
     rows = [Effect("*", name, "depends", "", "", 0, "", HIDDEN) for name in ("db", "web", "mail")]
     shown = viewer('service "web" { policy = "read" }').anonymized(rows)
     assert [row.destination for row in shown] == ["web", "*"]
+    assert viewer(ALL_BUT).anonymized(rows) == rows
