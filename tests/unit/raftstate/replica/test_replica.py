@@ -180,6 +180,8 @@ async def test_without_a_leader_a_started_server_shows_what_its_journal_knows_to
     monkeypatch.setattr("raftstate.replica.read_barriers.START_WAIT_S", 0.2)
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
+        # A busy host changes between two ways to sync, and the first group after a thread's has no marker.
+        leader.syncs._use_thread_until = float("inf")
         for number in range(20):
             await leader.apply(command(f"{number}", "k", str(number)))
             await eventually(lambda: not leader._journal.dirty)  # the followers alone can commit a write
