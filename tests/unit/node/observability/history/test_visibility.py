@@ -1,4 +1,4 @@
-"""Who may see a change of an object other than a key, and which evictions concern a plan."""
+"""Who may see a change, and which evictions concern a plan."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from node.backend.protocol import history_rpcs as h
 from node.observability.history import rows, streams
 from node.observability.history.capture import UNNAMED, _named_by
-from node.observability.history.selection import Viewer
+from node.observability.history.selection import Viewer, needles_of, selects
 from node.observability.history.survey import NAMES_SEARCHED_MAX, _may_hide_a_change, needles_for
 from raftstate.acl import DENY, compile_rules, parse_rules
 
@@ -65,3 +65,34 @@ def test_many_objects_are_searched_by_their_common_prefix_or_their_kind():
     keys = [(h.KEY, f"app/{number}", "") for number in range(NAMES_SEARCHED_MAX)]
     assert len(needles_for(keys)) == NAMES_SEARCHED_MAX
     assert needles_for([*keys, (h.ROLE, "ops", ""), (h.ROLE, "dev", "")]) == [b"app/", b"role"]
+
+
+def test_old_values_take_the_permission_to_write_the_entry_or_the_destination():
+    entry = h.RowChange("service-defaults", "api", h.UPDATED, before={"Protocol": "http"})
+    intention = h.RowChange(h.INTENTION, "web/api", h.UPDATED, before={"Action": "deny"}, services=("api", "web"))
+    for service, access in (("api", "write"), ("api", "read"), ("web", "write")):
+        token = viewer(f'service "{service}" {{ policy = "{access}" intentions = "{access}" }}')
+        is_owner = (service, access) == ("api", "write")
+        assert (token.may_see_values(entry), token.may_see_values(intention)) == (is_owner, is_owner)
+
+
+def test_a_keys_values_are_hidden_only_before_the_write_that_created_the_token():
+    token = Viewer(viewer('key "a" { policy = "write" }').token, created_at=5)
+    change = h.RowChange(h.KEY, "a", h.UPDATED, before={"Value": b"secret"})
+    assert [token.hidden_cause(change, index) for index in (4, 5, 6)] == [h.TOO_EARLY, "", ""]
+
+
+def test_a_sidecar_takes_the_permission_for_its_own_name_and_only_a_node_hides_its_services():
+    names = ("web-sidecar-proxy", "web")
+    sidecar = h.RowChange(h.SERVICE, "n/proxy", h.UPDATED, services=names, node="n", instance="proxy")
+    tokens = [viewer(f'node "n" {{ policy = "read" }} service "{name}" {{ policy = "read" }}') for name in names]
+    assert [token.may_read(sidecar) for token in tokens] == [True, False]
+    for kind, instance, shown in ((h.NODE, "", 1), (h.CHECK, "", 1), (h.CHECK, "proxy", 2), (h.INTENTION, "", 2)):
+        change = h.RowChange(kind, "n", h.UPDATED, services=names, instance=instance)
+        assert tokens[0].readable_services(change) == names[:shown]
+
+
+def test_every_selector_finds_a_restore_and_looks_only_for_the_most_specific_name():
+    assert selects(h.Selector(prefix="key/a"), h.RowChange(h.SNAPSHOT, "", h.RESTORED))
+    selector = h.Selector(objects=(f"{h.INTENTION}/web/api", f"{h.KEY}/a/b", f"{h.POLICY}/"))
+    assert needles_of(selector)[1:] == [b"web", b"a/b", h.POLICY.encode()]
