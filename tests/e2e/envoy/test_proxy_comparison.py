@@ -59,7 +59,7 @@ def test_the_rules_that_the_proxies_have_read_differently(mesh: PairedMesh) -> N
     ]
     router = {"Routes": [{"Match": {"HTTP": match}, "Destination": destination} for match, destination in routes]}
     scenario = Scenario(0)
-    scenario.health = dict.fromkeys(INSTANCES, "critical")
+    scenario.health = HEALTHY
     scenario.entries = [
         HTTP,
         resolver("api", Failover={"*": {"Service": "alt"}}),
