@@ -19,6 +19,10 @@ EXCLUSIONS = {
     "trust/test_secure.py::test_a_released_cluster_is_secured_under_load": _OLD_PROGRAM,
     "envoy/test_both_proxies.py::test_scenario[panic routing": _LAST_RESORT,
     "envoy/test_proxy_comparison.py::test_a_seed_shows_no_difference": _LAST_RESORT,
+    "envoy/test_proxy_comparison.py::test_the_rules_that_the_proxies_have_read_differently": _LAST_RESORT,
+    "envoy/test_both_proxies.py::test_scenario[a Destination behind": (
+        "it expects a finding to speak of a current sidecar, although no older one is accepted"
+    ),
     "diagnosis/test_failed_calls.py::test_a_job_is_a_problem_only_if_it_has_failed[false]": (
         "a failed job is now critical, which status reports instead of its upstreams"
     ),
