@@ -30,6 +30,7 @@ EXCLUSIONS = {
         "a critical script check now runs again before its interval ends"
     ),
     "agents/test_settings.py::test_an_upgrade_and_its_rollback_keep_the_settings": _OLD_PROGRAM,
+    "servers/test_disaster_recovery.py::test_the_first_server_of_0_5_0_keeps_its_edited_token": _OLD_PROGRAM,
     "outages/test_status.py::test_an_older_agent_that_waits_for_a_lost_index": _OLD_PROGRAM,
     "servers/test_server_replacement.py::test_all_servers_are_replaced_without_losing_a_write_or_a_call[upgraded": (
         _OLD_PROGRAM
