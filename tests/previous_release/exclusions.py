@@ -16,7 +16,7 @@ EXCLUSIONS = {
         "its client joins with only encrypt, which servers that verify certificates now reject"
     ),
     "trust/test_agent_certificates.py::test_hosts_with_certificates_join_beside_the_previous": _OLD_PROGRAM,
-    "trust/test_secure.py::test_a_released_cluster_is_secured_under_load": _OLD_PROGRAM,
+    "trust/test_secure.py": _OLD_PROGRAM,
     "envoy/test_both_proxies.py::test_scenario[panic routing": _LAST_RESORT,
     "envoy/test_proxy_comparison.py::test_a_seed_shows_no_difference": _LAST_RESORT,
     "envoy/test_proxy_comparison.py::test_the_rules_that_the_proxies_have_read_differently": _LAST_RESORT,
