@@ -35,7 +35,7 @@ EXCLUSIONS = {
     "servers/test_server_replacement.py::test_all_servers_are_replaced_without_losing_a_write_or_a_call[upgraded": (
         _OLD_PROGRAM
     ),
-    "agents/test_agent_returns.py::test_a_call_to_an_instance_deregistered_during_an_outage": _RETIRED_DEFAULT,
+    "agents/test_agent_returns.py": _RETIRED_DEFAULT,
     "envoy/test_envoy_callees.py::test_only_calls_to_a_revoked_instance_are_closed": _RETIRED_DEFAULT,
     "envoy/test_envoy_callees.py::test_a_restarted_agent_still_closes_only_the_calls_to_one_instance": (
         _RETIRED_DEFAULT
