@@ -123,6 +123,8 @@ class Comparison:
             question |= {"method": request.method, "path": request.target}
             why = api.mesh.why(question).fetch(takes_s=PATIENCE_S)
             self.counts[f"why: {why['Cause']}"] += 1
+            if verdicts == {True} and self._mesh.names_only_former_subsets(why["Text"]):
+                continue  # it describes the caller's last requests, which found no healthy instance
             if why["Cause"] not in (_WITHOUT_OBSTACLE if verdicts == {True} else ("denied",)):
                 yield f"why {question}: {why['Cause']}: {why['Text']}"
 

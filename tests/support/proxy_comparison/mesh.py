@@ -133,6 +133,11 @@ class PairedMesh:
         self._wait_for_text(CALLERS, "clusters", f"run{self._runs}-")
         self._wait_until_settled()
 
+    def names_only_former_subsets(self, text: str) -> bool:
+        """Whether a text names subsets, and all of them belong to earlier configurations."""
+        runs = re.findall(r"subset run(\d+)-", text)
+        return bool(runs) and str(self._runs) not in runs
+
     def _for_both_kinds(self, entries: Sequence[Entry], protocol: str) -> dict[tuple[str, str], Entry]:
         """Return a seed's entries, with the names that this run uses."""
         result = {}
