@@ -125,19 +125,21 @@ def test_predictions_agree_with_real_calls(site: Site) -> None:
     assert codes == {0, 2}
 
 
-@pytest.mark.parametrize("is_reloaded", [False, True], ids=["stop", "reload"])
-def test_a_stopping_sidecar_reports_its_last_calls(lictor: Mesh, is_reloaded: bool) -> None:
+@pytest.mark.parametrize("how", ["stop", "reload"])
+def test_a_stopping_sidecar_reports_its_last_calls(lictor: Mesh, how: str) -> None:
+    job, store = f"job-{how}", f"store-{how}"  # the cluster remembers the other case
     api = lictor.api()
-    api.put("/v1/connect/intentions/exact?source=job&destination=store", {"Action": "allow"})
+    api.put(f"/v1/connect/intentions/exact?source={job}&destination={store}", {"Action": "allow"})
     with serving_http(App) as app_port:
-        lictor.stand("store", "store-1", port=app_port)
-        lictor.stand("job", "job-1", upstreams="store")
-        with closing(http.client.HTTPConnection(lictor.upstream("job-1", "STORE"), timeout=PATIENCE_S)) as connection:
+        lictor.stand(store, f"{store}-1", port=app_port)
+        lictor.stand(job, f"{job}-1", upstreams=store)
+        address = lictor.upstream(f"{job}-1", f"STORE_{how.upper()}")
+        with closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as connection:
             connection.request("GET", "/")
             assert connection.getresponse().status == 200
-        if is_reloaded:
-            (sidecar,) = (item for item in lictor.backgrounds if item.name == "store-1")
+        if how == "reload":
+            (sidecar,) = (item for item in lictor.backgrounds if item.name == f"{store}-1")
             sidecar.process.send_signal(signal.SIGUSR2)
             wait_until(lambda: "is the sidecar now" in sidecar.log.read_text())
-        lictor.end_background("store-1")
-    wait_until(lambda: "job" in {pair["Source"] for pair in api.get("/v1/mesh/seen").json()["Pairs"]})
+        lictor.end_background(f"{store}-1")
+    wait_until(lambda: job in {pair["Source"] for pair in api.get("/v1/mesh/seen").json()["Pairs"]})
