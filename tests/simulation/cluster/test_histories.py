@@ -85,7 +85,10 @@ PLANTED = {
     "unconfirmed_tokens": ("3 --steps check_revocation:leader:1", "a deleted token is denied"),
     "endless_waits": ("13 --steps check_lock_holders:leader:5", "holder learns of its loss"),
     "lasting_indexes": ("2 --steps rebuild_cluster:leader:2", "follow a recovered cluster"),
-    "any_cluster": ("5 --steps return_without_disks:leader:1", "a proxy's policy goes back"),
+    "any_cluster": (
+        "5 --steps return_without_disks:leader:2",  # denies the calls, so no failed call breaks an invariant first
+        "a proxy's policy goes back",
+    ),
     "late_successor": ("5 --steps force_recovery:follower:1", "10 s after it reached the servers"),
     "ignored_cache": ("5 --steps restart_without_quorum:follower:1", "a proxy's policy goes back"),
     "early_server": (
