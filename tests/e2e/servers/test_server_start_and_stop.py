@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from node.backend.protocol import wire
+from node.backend.rpc.lineage_probe import PROBE_NODE_ID
 from node.errors import NoPath, Stopped
 from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.model.levels import LEVEL
@@ -45,6 +46,9 @@ async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
             request = wire.encode(wire.SubscribeRequest("kv.list", {"prefix": ""}, level=LEVEL))
             with pytest.raises(Stopped):
                 await first(connection.stream(wire.SUBSCRIBE, request))
+            heartbeat = wire.encode(wire.Heartbeat(node_id=PROBE_NODE_ID))
+            for reply in await asyncio.gather(*(connection.call(wire.HEARTBEAT, heartbeat, 30) for _ in range(2))):
+                assert not wire.decode(reply, wire.HeartbeatReply).known_leader
             event = asyncio.create_task(first(client.backend.subscribe("kv.list", {"prefix": ""})))
         finally:
             may_load.set()
