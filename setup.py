@@ -31,14 +31,14 @@ def extensions() -> list[Extension]:
     if plain_python.is_requested() or BUILD_COMMANDS.isdisjoint(sys.argv[1:]):
         return []
     if not c_compiler.is_available():
-        plain_python.fall_back("a C compiler or Python's headers are missing (install gcc and python3-dev)")
+        plain_python.fall_back("a C compiler or Python's headers are missing (install gcc and python3.15-dev)")
         return []
     if cache.is_current():
         report("the data plane was compiled before, from the same sources")
         return cache.extensions()
     try:
         return translate_to_c()
-    except (Exception, SystemExit):  # noqa: BLE001 - on a Python that it does not know, mypyc can fail in any way
+    except Exception, SystemExit:  # noqa: BLE001 - on a Python that it does not know, mypyc can fail in any way
         traceback.print_exc()
         plain_python.fall_back(f"mypyc fails on Python {platform.python_version()}")
         return []

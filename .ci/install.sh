@@ -5,6 +5,8 @@ export LICTOR_PURE=0           # the build fails if the data plane cannot be com
 export DEBIAN_FRONTEND=noninteractive
 unset PYTHONDONTWRITEBYTECODE  # containers often set it, which doubles the start time of a node
 CACHE=${LICTOR_CI_CACHE:-/var/cache/lictor-ci}  # builds that the next run can reuse; deleting it is safe
+# Without links, which may lead through root's home directory: some tests run Python as another user.
+PYTHON_BIN=$(dirname "$(realpath "$(python3 -c 'import sys; print(sys.executable)')")")
 PROGRAMS=(/opt/beside/bin/{consul,traefik} /opt/users/bin/{terraform,vault} /opt/nomad/bin/nomad /opt/opa/bin/opa
     /opt/s3/bin/minio /opt/verdaccio/node_modules/.bin/verdaccio)
 
@@ -35,7 +37,7 @@ prepare_artifacts() {
 install_build_tools() {
     can_use_apt || return 0
     apt-get update -qq
-    apt_install ca-certificates gcc git libc6-dev python3-dev python3-venv
+    apt_install ca-certificates gcc git libc6-dev
 }
 
 # Usage: start_installing_programs merge|full
@@ -63,8 +65,6 @@ install_debian_programs() {
     apt_install "${servers[@]}" "${clients[@]}" "${tools[@]}"
     apt_install busybox-static crun podman uidmap  # rootless containers
     unpack_kubernetes_runtime
-    # Debian's npm conflicts with a Node.js from another source.
-    command -v npm >/dev/null || apt_install nodejs npm
     stop_debian_services
 }
 
@@ -107,10 +107,9 @@ install_conda_programs() {
     conda_install /opt/s3 minio-server=2025.01.20.14.49.07
 }
 
-# This version still runs on Node.js 18.
 install_npm_registry() {
     [ ! -x /opt/verdaccio/node_modules/.bin/verdaccio ] || return 0
-    timeout 300 npm install --silent --no-audit --no-fund --prefix /opt/verdaccio verdaccio@6.1.6 || true
+    timeout 300 npm install --silent --no-audit --no-fund --prefix /opt/verdaccio verdaccio@6.10.4 || true
 }
 
 # The tests find these programs through variables such as CONSUL_PROGRAM.

@@ -1,5 +1,5 @@
-# A part of the search. All other tests run on Debian's Python, the oldest that is supported. The newest that conda-forge
-# has runs the README's commands, and the other tests that depend most on asyncio and TLS.
+# A part of the search. The newest Python that conda-forge has runs the README's commands, and the other tests that
+# depend most on asyncio and TLS.
 set -euo pipefail
 source .ci/install.sh
 work=$(mktemp -d)

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from proxy.net import tasks
 from proxy.net.jobs import Supervisor
@@ -35,7 +35,7 @@ class Tasks(tasks.Tasks):
         """Run one-off `work` in the background. If it raises, that is only logged."""
         return self.hold(super().spawn(work))
 
-    def hold(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+    def hold[T](self, task: asyncio.Task[T]) -> asyncio.Task[T]:
         """Own a task that handles its own errors, until `release`. Unlike `spawn`, this needs no callback."""
         self._live.add(task)
         if self._closed:
@@ -92,10 +92,6 @@ def next_tick(after: float, interval_s: float) -> float:
     return math.floor(after / interval_s + 1.1) * interval_s
 
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
-
 class WorkerThread:
     """One thread, started on first use, that runs functions in order, so that heartbeats are served meanwhile.
 
@@ -105,7 +101,7 @@ class WorkerThread:
     def __init__(self, name: str) -> None:
         self._executor = ThreadPoolExecutor(1, name)
 
-    async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a function with the caller's context variables. It must not use anything that the loop modifies."""
         call = partial(contextvars.copy_context().run, partial(function, *args, **kwargs))
         return await asyncio.get_running_loop().run_in_executor(self._executor, call)

@@ -5,11 +5,9 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from proxy.logs.console import note
 
-T = TypeVar("T")
 POLL_S = 0.1
 PROGRESS_S = 5.0
 
@@ -32,7 +30,7 @@ def polls(timeout_s: float, interval_s: float = POLL_S, *, what: str = "") -> It
         time.sleep(interval_s)
 
 
-def wait_until(condition: Callable[[], T], timeout_s: float, interval_s: float = POLL_S, *, what: str = "") -> T:
+def wait_until[T](condition: Callable[[], T], timeout_s: float, interval_s: float = POLL_S, *, what: str = "") -> T:
     """Return the condition's value once it is true, or its last value at the timeout. See `polls`."""
     for _ in polls(timeout_s, interval_s, what=what):
         value = condition()

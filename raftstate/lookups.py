@@ -15,7 +15,7 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 ASK_AGAIN_AFTER_S = 0.25
@@ -28,7 +28,6 @@ FULL_POLL_S = 0.05
 
 Address = tuple[int, tuple[Any, ...]]
 """An address family, and a socket address in that family's form."""
-T = TypeVar("T")
 
 
 class TooManyLookups(socket.gaierror):
@@ -136,7 +135,7 @@ async def resolve(host: str, port: int = 0, *, is_server: bool = False, flags: i
     return [(family, (address[0], port, *address[2:])) for family, address in addresses]
 
 
-async def connect_in_turn(host: str, connect: Callable[[str], Awaitable[T]], *, is_server: bool = False) -> T:
+async def connect_in_turn[T](host: str, connect: Callable[[str], Awaitable[T]], *, is_server: bool = False) -> T:
     """Call ``connect`` with each IP address of a host, and return the first success. Raises the last OSError."""
     if _family_of(host):
         return await connect(host)
@@ -170,7 +169,7 @@ def _family_of(host: str) -> int:
             socket.inet_pton(socket.AF_INET6, host.partition("%")[0])
             return socket.AF_INET6
         socket.inet_pton(socket.AF_INET, host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return socket.AF_INET
 

@@ -18,7 +18,6 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Generic, TypeVar
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of a timing's buckets."""
@@ -126,10 +125,7 @@ def quantile(ascending: list[float], fraction: float) -> float:
     return ascending[min(int(fraction * len(ascending)), len(ascending) - 1)] if ascending else math.nan
 
 
-Series = TypeVar("Series", bound=Counter | Timing)
-
-
-class Metric(Generic[Series]):
+class Metric[Series: Counter | Timing]:
     """A metric with its series, one for each combination of label values."""
 
     def __init__(
@@ -186,7 +182,7 @@ def timing(
     return _register(TIMINGS, metric)
 
 
-def _register(metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Metric[Series]:
+def _register[Series: Counter | Timing](metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Metric[Series]:
     if metric.name in COUNTERS or metric.name in TIMINGS:
         raise ValueError(f"the metric {metric.name} is declared twice")
     metrics[metric.name] = metric

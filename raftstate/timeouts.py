@@ -6,16 +6,13 @@ import asyncio
 import heapq
 from collections.abc import Callable, Iterator
 from contextvars import Context
-from typing import Generic, TypeVar
 
 TICK_S = 0.01
 """A timeout expires up to this much late."""
 CANCELLED_MAX = 32
 
-K = TypeVar("K")
 
-
-class Timeouts(Generic[K]):
+class Timeouts[K]:
     """At most one timeout for each key.
 
     The timer is set for the earliest one, and stays when that is cancelled. So calls that follow each other need no

@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13" # as in the packages
+          python-version-file: .python-version
       - run: python packaging/install_locked.py pip-audit
       - run: pip-audit --strict --no-deps --disable-pip --requirement requirements.lock
 

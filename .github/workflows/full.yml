@@ -19,6 +19,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - id: list
         run: |
           parts=$(jq -cn --argjson gate "$(.ci/full --list)" --argjson search "$(.ci/full --search --list)" \
@@ -35,16 +38,18 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       options: --privileged --init # the tests create network namespaces, and boot systemd
     steps:
-      - run: apt-get update -qq && apt-get install -qq -y bzip2 ca-certificates git python3
       - name: Allow user namespaces, which the tests without root need
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the tests run earlier releases from the history
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

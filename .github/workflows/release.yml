@@ -23,7 +23,6 @@ jobs:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
@@ -32,11 +31,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: packaging/release wheel
       - uses: actions/upload-artifact@v7
         with:
-          name: wheel-${{ matrix.python }}-${{ matrix.runner }}
+          name: wheel-${{ matrix.runner }}
           path: dist/release/
           if-no-files-found: error
 
@@ -53,7 +52,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: sudo apt-get update -qq && sudo apt-get install -qq -y catatonit podman rpm
       - run: packaging/release packages
       - run: packaging/release image

@@ -24,7 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install -c requirements.lock zensical markdown-it-py
       - run: python docs/site/build.py
       - uses: actions/upload-pages-artifact@v5

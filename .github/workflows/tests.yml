@@ -20,7 +20,6 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: ["3.11", "3.x"] # the oldest and the newest
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 40
     env:
@@ -32,7 +31,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
           check-latest: true
       - run: packaging/install --demo
       - run: packaging/install --tests && .venv/bin/pytest
@@ -48,7 +47,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: packaging/install --all-tests
       - run: .venv/bin/pytest tests/gate/test_static.py # ruff, mypy and the import rules
 
@@ -61,6 +60,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: FORMATS="archive deb" packaging/build
       - run: sudo apt-get install -y ./dist/lictor_*_arm64.deb && lictor demo

@@ -92,7 +92,7 @@ def _call(connection: http.client.HTTPConnection) -> bool:
     try:
         connection.request("GET", "/")
         return connection.getresponse().read() == b"ok"
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         connection.close()
         return False
 

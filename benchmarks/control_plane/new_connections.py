@@ -52,7 +52,7 @@ async def _write_once(api: Api, number: int) -> float:
             with closing(writer):
                 writer.write(_write(api, number, "close"))
                 response = await reader.read()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return TIMEOUT_S
     return time.perf_counter() - started_at if response.startswith(b"HTTP/1.1 200") else TIMEOUT_S
 

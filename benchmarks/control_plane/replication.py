@@ -336,7 +336,7 @@ async def write_gap_s(system: System) -> float:
                 0.4,
             )
             ok = bool(result.latencies_s)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             ok = False
         now = time.perf_counter()
         if ok:

@@ -397,7 +397,7 @@ def main() -> None:
     needed = max(hard, options.agents + 1000)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (needed, needed))
-    except (ValueError, PermissionError):
+    except ValueError, PermissionError:
         raise SystemExit(f"{options.agents} agents need more file descriptors than {hard}: ulimit -Hn") from None
     gc.disable()  # millions of objects live for as long as the run
     # Otherwise all agents take this process's delays for their server's, and dial the other servers too.

@@ -60,7 +60,7 @@ async def affected(path: Direct, rate: float, seconds: float, work_s: float) -> 
         try:
             async with path.lab.http.post(f"http://127.0.0.1:{path.port()}/{work_s}") as response:
                 return await response.text() != "ok"
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return True
 
     return statistics.fmean(await asyncio.gather(*map(is_affected, range(round(rate * seconds)))))

@@ -29,7 +29,7 @@ async def latencies(path: Direct, rate: float, work_s: Sequence[float], timeout_
         try:
             async with asyncio.timeout(timeout_s), path.lab.http.post(url) as response:
                 return time.monotonic() - started if await response.text() == "ok" else math.inf
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return math.inf
 
     return await asyncio.gather(*map(latency_s, range(len(work_s))))

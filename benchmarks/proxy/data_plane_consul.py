@@ -54,7 +54,7 @@ def _register(address: str, service: dict[str, object]) -> None:
         try:
             with urllib.request.urlopen(request, timeout=5):
                 return
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.1)

@@ -25,7 +25,7 @@ def agent_address(directory: Path | None = None) -> str:
     """Return the TCP address of the agent that was set up; empty if there is none, or this user may not know."""
     try:
         return HostDirectory(directory or data_dir()).api_address.read_text().strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from cli.errors import NoAgent, NoLeader
 from node.waiting import polls
 
-T = TypeVar("T")
 
-
-def read_patiently(read: Callable[[], T], timeout_s: float, interval_s: float) -> T:
+def read_patiently[T](read: Callable[[], T], timeout_s: float, interval_s: float) -> T:
     """Repeat a read while there is no agent or no leader. Raises its last error at the timeout."""
     for _ in polls(timeout_s, interval_s, what="the agent and a leader"):
         try:

@@ -9,7 +9,6 @@ import json
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import wraps
-from typing import TypeVar
 
 from cli.api.client import Api
 from cli.api.local_nodes import cluster_directory, node_address
@@ -20,7 +19,6 @@ from cli.terminal.output import name_list, one_line
 LOOKUP_WAIT_S = 2.0
 SHOWN_MAX = 5
 _CONSUL_ADVICE = " Ensure that the service ID is passed, not the service name."
-T = TypeVar("T")
 
 
 def flag_values(*flags: str) -> Callable[[Args], list[str]]:
@@ -28,7 +26,7 @@ def flag_values(*flags: str) -> Callable[[Args], list[str]]:
     return lambda args: [args.text(flag) for flag in flags]
 
 
-def needs_own_agent(
+def needs_own_agent[T](
     names_of: Callable[[Args], Iterable[str]], *, takes_services: bool = False
 ) -> Callable[[Callable[[Args], T]], Callable[[Args], T]]:
     """Decorate a command. ``names_of`` returns its instances' IDs or, with ``takes_services``, their services."""
@@ -38,7 +36,7 @@ def needs_own_agent(
         def run(args: Args) -> T:
             try:
                 return command(args)
-            except (NoAgent, NoLeader):
+            except NoAgent, NoLeader:
                 raise
             except UserFacingError as error:
                 better = None

@@ -29,7 +29,7 @@ def undoable(args: Args, api: Api, *, is_series: bool = False) -> Iterator[Api]:
     writer.request_ids = request_ids(operation, is_series=is_series)
     try:
         yield writer
-    except (Rejected, KeyboardInterrupt):
+    except Rejected, KeyboardInterrupt:
         if is_series:  # its earlier writes remain
             print_undo_hint(args, api, operation)
         raise

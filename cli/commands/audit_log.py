@@ -38,11 +38,11 @@ def moment(text: str) -> str:
     """Parse a time, or a duration before now, and return it in RFC 3339 format. Raises ValueError."""
     try:
         return datetime.fromisoformat(text).astimezone().isoformat()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     try:
         return (utc_now() - _age(text)).isoformat()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError("a duration such as 2h or 7d, or a time such as 2026-01-31T09:00") from None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from cli.errors import UsageError
 from cli.terminal.unsupported import flag_reason
@@ -181,13 +181,10 @@ class Command(NamedTuple):
     """The index of the positional argument that is arbitrary data and may begin with a dash, if there is one."""
 
 
-Run = TypeVar("Run", bound=Callable[[Args], int | None])
-
-
 class Commands(dict[str, Command]):
     """A module's commands by full name. The :meth:`add` decorator registers them."""
 
-    def add(
+    def add[Run: Callable[[Args], int | None]](
         self,
         name: str,
         *flags: Flag,

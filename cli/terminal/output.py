@@ -146,7 +146,7 @@ def output_name() -> str:
     try:
         name = os.readlink(f"/proc/self/fd/{sys.stdout.fileno()}")
         return name if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode) else ""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -51,5 +51,5 @@ def is_stdout(path: Path) -> bool:
     """Whether a path names standard output, where a message would corrupt the file."""
     try:
         return os.path.samestat(path.stat(), os.fstat(sys.stdout.fileno()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag
 from cli.terminal.output import print_json, print_table
 
-R = TypeVar("R", bound=Mapping[str, object])
-Columns = Mapping[str, Callable[[R], object]]
+type Columns[R: Mapping[str, object]] = Mapping[str, Callable[[R], object]]
 """Maps a column's heading to the function that gets its cell from a row."""
 PRINT_JSON = Flag("json", "print JSON", switch=True)
 ALWAYS_JSON = Flag("json", "print JSON, which is the only format", switch=True)
@@ -33,7 +32,9 @@ def print_if_json(args: Args, value: Any) -> bool:
     return args.boolean("json")
 
 
-def print_rows(args: Args, rows: Sequence[R], columns: Columns[R], *, empty: str = "") -> None:
+def print_rows[R: Mapping[str, object]](
+    args: Args, rows: Sequence[R], columns: Columns[R], *, empty: str = ""
+) -> None:
     """Print rows as a table, or as JSON with ``-json``. ``empty`` is the message if there are none."""
     if not print_if_json(args, rows):
         print_table(tuple(columns), [[column(row) for column in columns.values()] for row in rows], empty=empty)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 from cli.errors import NoAgent, NoLeader
 from cli.terminal.output import Styled, has_colours, one_line
@@ -15,10 +15,8 @@ if TYPE_CHECKING:
 
 RETRY_S = 1.0
 
-T = TypeVar("T")
 
-
-def show_live(views: Callable[[], Iterable[T]], render: Callable[[T, int], RenderableType]) -> None:
+def show_live[T](views: Callable[[], Iterable[T]], render: Callable[[T, int], RenderableType]) -> None:
     """Redraw the screen for each new view, until Ctrl-C. ``render`` also gets the terminal's height."""
     from rich.console import Console
     from rich.live import Live

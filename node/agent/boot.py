@@ -26,7 +26,7 @@ class BootRecord:
         try:
             self._current = str(uuid.UUID(BOOT_ID.read_text().strip()))
             self._recorded = os.listdir(self._directory)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._recorded = []
 
     @property

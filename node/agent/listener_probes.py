@@ -103,7 +103,7 @@ async def _tls_handshake(sock: socket.socket, tls: ListenerTls, host: str) -> tu
     outgoing = ssl.MemoryBIO()
     try:
         session = context.wrap_bio(incoming, outgoing, server_hostname=host)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return "route", f"{host!r} is not a valid hostname"
     while True:
         try:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from numbers import Real
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 
 import msgspec
@@ -22,7 +22,6 @@ from raftstate.model.values.address import without_password
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.suggestions import most_similar
 
-S = TypeVar("S", bound=msgspec.Struct)
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 _API_URL = re.compile(rf"https?://(?:{_HOST.pattern}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>[0-9]{{1,5}}))?")
 
@@ -63,7 +62,7 @@ class TableReader:
         path = f"{self._path}.{key}" if self._path else key
         return TableReader(path, self.values.get(key, {}), self.problems, self.directory)
 
-    def read(
+    def read[S: msgspec.Struct](
         self, kind: type[S], preset: Mapping[str, Any] = {}, defaults: Mapping[str, Callable[[Any], Any]] = {}
     ) -> S:
         """Return a struct whose fields are read from this table's keys, except those passed in ``preset``.

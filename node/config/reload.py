@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 
 from node.config.declarations import SETTINGS, TABLES
-from node.config.reader import S
 from node.config.settings import ClusterConfig
 
 
@@ -35,7 +34,7 @@ def reloaded(running: ClusterConfig, loaded: ClusterConfig, name: str) -> tuple[
     return after, Changes(applied=_differences(running, after, name), need_restart=_differences(after, loaded, name))
 
 
-def _with_live_keys(table: str, running: S, loaded: S, role: str) -> S:
+def _with_live_keys[S: msgspec.Struct](table: str, running: S, loaded: S, role: str) -> S:
     names = [item.field.name for item in SETTINGS.values() if item.table == table and role in item.setting.reloads]
     return msgspec.structs.replace(running, **{name: getattr(loaded, name) for name in names})
 

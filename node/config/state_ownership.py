@@ -81,7 +81,7 @@ def _holds_state(folder: Path) -> bool:
 def _names(directory: Path) -> list[str]:
     try:
         return sorted(set(os.listdir(directory)) - {"lost+found"})  # at a mount point, and only root may enter it
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

@@ -95,7 +95,7 @@ class DataDir:
     def _holder(self) -> str:
         try:
             return f" (pid {int(self.pid_file.read_text())})"
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
 
     def close(self) -> None:

@@ -29,7 +29,7 @@ def is_pipe(path: str | Path) -> bool:
     """Whether a path names a pipe."""
     try:
         return stat.S_ISFIFO(os.stat(path).st_mode)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -17,7 +16,6 @@ from node.errors import NodeError
 from raftstate.user_errors import UserFacingError
 
 log = logging.getLogger("lictor.node")
-T = TypeVar("T")
 
 
 class Unreadable(NodeError, UserFacingError):
@@ -40,7 +38,7 @@ class Damaged(NodeError, UserFacingError):
         self.problem = problem
 
 
-def decode_stored(path: Path, data: bytes, decode: Callable[[bytes], T], advice: str) -> T:
+def decode_stored[T](path: Path, data: bytes, decode: Callable[[bytes], T], advice: str) -> T:
     """Decode a file's content. ``decode`` raises ValueError for a value that it rejects. Raises Damaged."""
     try:
         return decode(data)
@@ -48,16 +46,16 @@ def decode_stored(path: Path, data: bytes, decode: Callable[[bytes], T], advice:
         raise Damaged(path, str(error), advice) from None
 
 
-def json_of(kind: type[T]) -> Callable[[bytes], T]:
+def json_of[T](kind: type[T]) -> Callable[[bytes], T]:
     """Return a decoder for JSON of this type. msgspec alone would skip a field whose name is not UTF-8."""
     return lambda data: msgspec.json.decode(data.decode(), type=kind)
 
 
-def read_stored(path: Path, decode: Callable[[bytes], T], advice: str) -> T | None:
+def read_stored[T](path: Path, decode: Callable[[bytes], T], advice: str) -> T | None:
     """Return a file's decoded content, or None if it does not exist. Raises Unreadable, Damaged."""
     try:
         data = path.read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise Unreadable(path, error) from None
@@ -69,7 +67,7 @@ def read_stored_text(path: Path, advice: str) -> str:
     return (read_stored(path, bytes.decode, advice) or "").strip()
 
 
-def read_or_set_aside(path: Path, kind: type[T], advice: str) -> T | None:
+def read_or_set_aside[T](path: Path, kind: type[T], advice: str) -> T | None:
     """Read JSON without which a node can run. A damaged file is logged and renamed. Raises Unreadable."""
     try:
         return read_stored(path, json_of(kind), f"It was renamed to .damaged. {advice}")
@@ -79,7 +77,7 @@ def read_or_set_aside(path: Path, kind: type[T], advice: str) -> T | None:
         return None
 
 
-def read_or_ignore(path: Path, decode: Callable[[bytes], T], advice: str = "It will be rebuilt") -> T | None:
+def read_or_ignore[T](path: Path, decode: Callable[[bytes], T], advice: str = "It will be rebuilt") -> T | None:
     """Read a cache. A file that is damaged or cannot be read is logged, and counts as missing."""
     try:
         return read_stored(path, decode, advice)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime
 import os
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -17,7 +16,6 @@ SKEW = datetime.timedelta(minutes=5)
 LONG_SKEW = datetime.timedelta(days=1)
 """The same for certificates that are valid for years. A host may issue them at boot, before its clock is set."""
 COMMON_NAME_BYTES_MAX = 64
-E = TypeVar("E", bound=x509.ExtensionType)
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -75,11 +73,11 @@ def new_serial(host_id: str) -> int:
     return serial_for(host_id, os.urandom(SERIAL_RANDOM_BYTES)) if host_id else x509.random_serial_number()
 
 
-def extension_of(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def extension_of[E: x509.ExtensionType](certificate: x509.Certificate, kind: type[E]) -> E | None:
     """Return an extension; None if it is absent, or if the extensions are in a form that only OpenSSL reads."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError, TypeError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError, TypeError:
         return None
 
 

@@ -48,7 +48,7 @@ def require_common_intention(body: bytes) -> None:
     """Raise BadRequest for an intention, or an entry with some, that Consul would store but enforce differently."""
     try:
         fields = _folded(msgspec.json.decode(body))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return  # Consul rejects it
     sources = fields.get("sources")
     rows = [fields, *map(_folded, sources if isinstance(sources, list) else ())]

@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from node.api.client.results import SessionRow
 
 
-T = TypeVar("T")
 DRAIN_S = 1.0
 """The time for requests in flight. A slower one ends with an unknown outcome, so safety does not depend on it."""
 FROZEN_WAIT_S = 20.0
@@ -150,7 +149,7 @@ def _stage_keys(lictor: Lictor, attempt: str, staged: ConsulSnapshot, snapshot: 
         lictor.write(StageHandover(attempt, snapshot.index, entries=entries))
 
 
-def _batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+def _batches[T](items: Iterable[T]) -> Iterator[tuple[T, ...]]:
     batch: list[T] = []
     batch_bytes = 0
     for item in items:

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Coroutine, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from node.agent.agent import LocalAgent
 from node.api.client.client import ApiClient
@@ -21,7 +21,6 @@ from node.backend.acl.agent_tokens import AgentTokens
 from node.config.agent_options import AgentOptions
 from node.server.migration.scratch import NODE, ScratchBackend, ScratchCluster
 
-T = TypeVar("T")
 WAIT_S = 60.0
 
 
@@ -34,7 +33,7 @@ class ScratchApi:
         self.run(self._start(cluster))
         self.client = ApiClient("localhost", WAIT_S, self.backend.management_secret, connect=self._connect, idle=idle)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the backend's event loop, and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 

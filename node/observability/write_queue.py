@@ -8,18 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Concatenate, Generic, ParamSpec, TypeVar
+from typing import Concatenate
 
 from node.tasks import WorkerThread, wait_for_event
 
 BYTES_MAX = 128 * 1024 * 1024
-Item = TypeVar("Item")
-Gap = TypeVar("Gap")
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-class WriteQueue(Generic[Item]):
+class WriteQueue[Item]:
     """Collects items on the event loop, and hands them to its thread in batches."""
 
     def __init__(self, thread_name: str, item_bytes: int) -> None:
@@ -44,7 +40,7 @@ class WriteQueue(Generic[Item]):
             self._has_items.set()
         self._items.append(item)
 
-    def pop_gap(self, gap_type: type[Gap]) -> Gap | None:
+    def pop_gap[Gap](self, gap_type: type[Gap]) -> Gap | None:
         """Remove and return the last item, if it is a gap."""
         if self._items and isinstance(last := self._items[-1], gap_type):
             self._items.pop()
@@ -56,7 +52,7 @@ class WriteQueue(Generic[Item]):
         if await wait_for_event(self._has_items, timeout_s):
             await asyncio.sleep(batch_s)
 
-    def flush(
+    def flush[**P, T](
         self, write: Callable[Concatenate[list[Item], P], T], *args: P.args, **kwargs: P.kwargs
     ) -> asyncio.Future[T]:
         """Empty the queue, and call ``write`` with its items in the thread, even if the caller is cancelled."""

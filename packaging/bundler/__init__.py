@@ -29,7 +29,7 @@ ROOT = PACKAGING.parent
 CACHE = (ROOT / "build" / "bundle").resolve()
 
 HOME = Path("/opt/lictor")
-PYTHON_VERSION = "3.13"
+PYTHON_VERSION = "3.15"
 OPENSSL_VERSION = "3.5"
 """It has long-term support and ML-KEM."""
 GLIBC_MINOR = 28

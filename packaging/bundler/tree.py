@@ -39,6 +39,7 @@ LIBRARIES = {
     "libstdcxx": ["libstdc++.so.6"],
     "libzlib": ["libz.so.1"],
     "openssl": ["libcrypto.so.3", "libssl.so.3"],
+    "zstd": ["libzstd.so.1"],
 }
 """The shared libraries to ship, by conda package."""
 UNUSED_MODULES = (

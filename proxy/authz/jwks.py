@@ -69,7 +69,7 @@ def read_key_set(text: str) -> list[SigningKey]:
     """Parse a key set from JSON. Raises BadKeySet, NoSigningKey."""
     try:
         document = msgspec.json.decode(text, type=dict[str, Any])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise BadKeySet("the key set is not a JSON object") from None
     return signing_keys(document)
 
@@ -84,7 +84,7 @@ def _signing_key(member: Any) -> SigningKey | None:
         public_fields["use"] = "sig"  # the only one that every proxy knows
     try:
         jwk = jwt.PyJWK(public_fields)
-    except (jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError):
+    except jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError:
         return None
     algorithms = _algorithms(jwk, public_fields.get("alg"))
     return SigningKey(jwk.key_id or "", algorithms, jwk.key, public_fields) if algorithms else None
@@ -108,7 +108,7 @@ def claims_of(token: bytes) -> dict[str, Any]:
         raise BadSignature(f"the token is longer than {TOKEN_BYTES_MAX} bytes")
     try:
         claims: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SKIP_CLAIM_CHECKS)
-    except (jwt.PyJWTError, ValueError, RecursionError):
+    except jwt.PyJWTError, ValueError, RecursionError:
         raise BadSignature("the token is not a valid JWT") from None
     return claims
 
@@ -129,7 +129,7 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
 
     try:
         header = jwt.get_unverified_header(token)
-    except (jwt.PyJWTError, ValueError, RecursionError):
+    except jwt.PyJWTError, ValueError, RecursionError:
         raise BadSignature("the token is not a valid JWT") from None
     algorithm, id = str(header.get("alg"))[:40], str(header.get("kid") or "")
     if algorithm not in (*RSA_ALGORITHMS, *EC_ALGORITHMS.values(), OKP_ALGORITHMS):
@@ -143,7 +143,7 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
                 claims: dict[str, Any] = jwt.decode(
                     token, candidate.key, algorithms=[algorithm], options=_SKIP_CLAIM_CHECKS
                 )
-            except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+            except jwt.PyJWTError, ValueError, TypeError, RecursionError:
                 continue  # try the next key
             return claims
     if id and not candidates:

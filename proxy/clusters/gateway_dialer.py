@@ -10,7 +10,7 @@ import random
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from proxy.errors import ConnectFailed
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
@@ -36,8 +36,6 @@ _ALERTS = {
     "INTERNAL_ERROR": "cannot reach the instance or the next gateway",
 }
 """What the TLS alerts of a gateway mean."""
-
-T = TypeVar("T")
 
 
 class Via(NamedTuple):
@@ -106,7 +104,7 @@ class GatewayDialer:
         """Try this gateway last for a while."""
         self._suspect_until[gateway] = time.monotonic() + SUSPECT_S
 
-    async def dial(self, via: Via, timeout_s: float, attempt: Callable[[HostPort, float], Awaitable[T]]) -> T:
+    async def dial[T](self, via: Via, timeout_s: float, attempt: Callable[[HostPort, float], Awaitable[T]]) -> T:
         """Call ``attempt`` with a gateway and a timeout until it succeeds. Raises :class:`ConnectFailed`."""
         now = time.monotonic()
         deadline = now + timeout_s

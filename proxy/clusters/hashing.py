@@ -16,9 +16,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
 RING_POINTS_MAX = 65_536
 """Hard limit on a ring's size, because it is built on the event loop."""
 _MEMBER_BITS = 16
@@ -36,7 +34,7 @@ def hash_of(text: bytes) -> int:
     return int.from_bytes(blake2b(text, digest_size=8).digest(), "little")
 
 
-class Ring(Generic[T]):
+class Ring[T]:
     """A hash ring of (instance, name, weight)."""
 
     def __init__(self, members: Sequence[tuple[T, str, int]], points_min: int, points_max: int) -> None:
@@ -84,7 +82,7 @@ def _points(name: str, count: int) -> tuple[int, ...]:
     return tuple(sorted(point & ~_MEMBER_MASK for point in points[:count]))
 
 
-class Maglev(Generic[T]):
+class Maglev[T]:
     """A Maglev table of (instance, name, weight)."""
 
     def __init__(self, members: Sequence[tuple[T, str, int]]) -> None:

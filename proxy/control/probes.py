@@ -59,7 +59,7 @@ class Prober:
             results = await probe_instances(
                 config.leaf, config.roots, request.callees, config.revoked, config.linked_trust, paths
             )
-            results = tuple(map(self._unless_cut_off, request.callees, results))
+            results = tuple(map(self._unless_cut_off, request.callees, results, strict=True))
         self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()
 

@@ -178,7 +178,7 @@ class UpdateStream:
                     raise
             await asyncio.sleep(backoff_s)
 
-    async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
+    async def updates(self) -> AsyncGenerator[SidecarUpdate]:
         """Yield updates forever."""
         backoff = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S, factor=1.6)
         last_logged = ""
@@ -416,7 +416,7 @@ class UpdateStream:
             **replaces,
         }
 
-    async def _lines(self, response: Response) -> AsyncGenerator[bytes, None]:
+    async def _lines(self, response: Response) -> AsyncGenerator[bytes]:
         buffer = bytearray()
         try:
             async for chunk in response.blocks():

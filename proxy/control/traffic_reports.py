@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, filterfalse, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -40,7 +40,6 @@ PATH_BYTES_MAX = 384 * 1024
 WATCHED_INTERVAL_S_MAX = 10.0
 """A report interval up to this long means that someone is watching the traffic."""
 
-T = TypeVar("T")
 _NEVER_REPORTED = CallerCounts("")
 
 
@@ -220,7 +219,7 @@ def _is_wanted(row: BreakdownRow, watched: Sequence[str]) -> bool:
     return row.by == BY_SUBSET and (bool(row.name) or may_be_mesh_name(row.service))
 
 
-def _first_bytes(rows: Sequence[T], bytes_max: int) -> tuple[T, ...]:
+def _first_bytes[T](rows: Sequence[T], bytes_max: int) -> tuple[T, ...]:
     """Return as many of the first rows as fit in this much JSON."""
     sizes = accumulate(len(to_json(row)) for row in rows)
     return tuple(row for row, size in zip(rows, sizes, strict=True) if size <= bytes_max)

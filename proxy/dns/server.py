@@ -48,7 +48,7 @@ class DnsServer:
                 self._spawn(self._serve_connection(sock.accept()[0]))
             else:
                 sock.accept()[0].close()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             pass  # during a reload, the other process may have been faster
         except OSError:  # most likely out of descriptors
             asyncio.get_running_loop().remove_reader(sock)

@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Self, TypeAlias
+from typing import Self
 
 import msgspec
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -31,7 +31,7 @@ from proxy.net.tls_client import tls_client_context
 from raftstate.lookups import ip_of, resolve
 
 Headers = Mapping[str, str] | Sequence[tuple[str, str]]
-StreamedResponse: TypeAlias = aiohttp.ClientResponse
+type StreamedResponse = aiohttp.ClientResponse
 
 
 class HttpResponse(msgspec.Struct, frozen=True):

@@ -58,7 +58,7 @@ def _single_curve(groups: tuple[str, ...]) -> str:
     for group in groups:
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ecdh_curve(_CURVE_NAMES[group])
-        except (KeyError, ValueError, ssl.SSLError):
+        except KeyError, ValueError, ssl.SSLError:
             continue
         if len(groups) > 1:
             log.warning("%s offers only %s of %s: %s", python, group, setting, remedy)

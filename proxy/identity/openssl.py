@@ -38,6 +38,6 @@ def _library() -> Any:
         library.SSL_CTX_ctrl.argtypes = (ctypes.c_void_p, ctypes.c_int, ctypes.c_long, ctypes.c_char_p)
         library.SSL_CTX_ctrl.restype = ctypes.c_long
         library.ERR_clear_error.restype = None
-    except (AttributeError, ImportError, OSError):
+    except AttributeError, ImportError, OSError:
         return None
     return library

@@ -214,7 +214,7 @@ def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float)
 def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

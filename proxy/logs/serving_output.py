@@ -137,5 +137,5 @@ def _descriptor(stream: TextIO) -> int | None:
         stream.flush()
     try:
         return stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -91,7 +91,7 @@ class Acceptor(Handler):
                 break
             try:
                 fd, address = self._accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 break
             except OSError as error:
                 # Most likely out of descriptors.

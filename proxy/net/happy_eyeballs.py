@@ -9,7 +9,7 @@ import select
 import socket
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import zip_longest
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftstate.lookups import Address
 
@@ -17,9 +17,6 @@ ATTEMPT_DELAY_S = 0.25
 """The Connection Attempt Delay that RFC 8305, section 5, recommends."""
 KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 """The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in total."""
-
-T = TypeVar("T")
-S = TypeVar("S", bound=socket.SocketType)
 
 
 def interleave(addresses: Sequence[Address]) -> list[Address]:
@@ -30,7 +27,7 @@ def interleave(addresses: Sequence[Address]) -> list[Address]:
     return [address for turn in zip_longest(*by_family.values()) for address in turn if address is not None]
 
 
-async def race(attempts: Iterable[Coroutine[Any, Any, T]], delay_s: float, discard: Callable[[T], None]) -> T:
+async def race[T](attempts: Iterable[Coroutine[Any, Any, T]], delay_s: float, discard: Callable[[T], None]) -> T:
     """Return the result of the first attempt that succeeds, and cancel the others.
 
     The next attempt is taken from ``attempts`` when one fails, or after ``delay_s``. ``discard`` gets the results of
@@ -82,7 +79,7 @@ async def dial_first(
     return await race(map(attempt, interleave(addresses)), ATTEMPT_DELAY_S, socket.SocketType.close)
 
 
-async def open_socket(sock: S, address: Address) -> S:
+async def open_socket[S: socket.SocketType](sock: S, address: Address) -> S:
     """Connect a new non-blocking socket as :func:`dial` does, and close it if that fails."""
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

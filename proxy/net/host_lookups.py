@@ -52,7 +52,7 @@ class HostLookups:
                 found |= new
                 for address in new:
                     self._remember(host, address)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # it has no address
         finally:
             asyncio.get_running_loop().call_later(CACHE_S, self._lookups.pop, host, None)

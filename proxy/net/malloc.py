@@ -22,7 +22,7 @@ def keep_freed_memory() -> bool:
     """Make this process keep freed memory; return False when the allocator is not glibc's. Idempotent."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     settings = (
         (_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES),

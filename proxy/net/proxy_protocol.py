@@ -74,7 +74,7 @@ def _v1_endpoint(family: int, address: str, port: str) -> Endpoint:
         raise BadProxyHeader("its PROXY protocol line has an invalid port")
     try:
         return _text(socket.inet_pton(family, address)), int(port)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise BadProxyHeader("its PROXY protocol line has an invalid address") from None
 
 

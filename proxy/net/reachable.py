@@ -47,7 +47,7 @@ async def accepts_connections(
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 await probe_port(host, port, new_socket)
-        except (OSError, OverflowError):  # the port may not have been validated yet
+        except OSError, OverflowError:  # the port may not have been validated yet
             return False
         return True
 

@@ -33,7 +33,7 @@ def uid_range(text: str) -> Range:
         return uids
     try:
         number = pwd.getpwnam(text).pw_uid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ValueError("a user ID, or the name of a user on this host") from None
     return number, number
 

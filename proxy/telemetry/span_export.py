@@ -241,7 +241,7 @@ def read_rejected(body: bytes) -> tuple[int, str]:
     try:
         partial = msgspec.json.decode(body, type=_ExportResponse).partial_success if body else None
         return (max(0, int(partial.rejected_spans)), partial.error_message) if partial is not None else (0, "")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return 0, ""  # the body is malformed, so rely on the status
 
 
@@ -255,5 +255,5 @@ def read_retry_after(value: str, now_s: float) -> float | None:
     try:
         retry_at = email.utils.parsedate_to_datetime(value)
         return min(max(0.0, retry_at.timestamp() - now_s), RETRY_AFTER_S_MAX)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None

@@ -75,7 +75,7 @@ def advertised_addresses(registered: str) -> list[IPv4Address | IPv6Address]:
     """Return the addresses, other than loopback, for an instance's registered address or hostname."""
     try:
         found = socket.getaddrinfo(registered, None, type=socket.SOCK_STREAM) if registered else []
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     addresses = dict.fromkeys(ip_address(item[4][0]) for item in found)
     return [item for item in addresses if not (item.is_loopback or item.is_unspecified or item.is_multicast)]

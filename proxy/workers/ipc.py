@@ -178,7 +178,7 @@ class Link:
             if length > MAX_MESSAGE_BYTES:
                 raise ProxyError(f"a message between the sidecar and its worker is too large: {length} bytes")
             return self._decoder.decode(await self._reader.readexactly(length))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         except (ValueError, RecursionError) as error:
             raise ProxyError(f"invalid message between the sidecar and its worker: {error}") from error

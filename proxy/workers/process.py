@@ -196,7 +196,7 @@ class WorkerProcess:
             try:
                 await asyncio.to_thread(self.process.wait, grace_s)
                 return
-            except (subprocess.TimeoutExpired, asyncio.CancelledError):
+            except subprocess.TimeoutExpired, asyncio.CancelledError:
                 pass  # killed below
         self.process.kill()
         self.process.wait()

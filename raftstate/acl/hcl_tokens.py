@@ -131,7 +131,7 @@ def string_of(token: Token) -> str:
     """Return a quoted string's value. Raises BadSyntax."""
     try:
         return _unescape(token.text[1:-1])
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise BadSyntax(
             f'line {token.line}: {token.text[:60]} has an invalid escape: use \\n, \\", \\\\, \\x41, '
             "\\101, \\u0041 and the like"

@@ -68,7 +68,7 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
             )
     try:
         number = int(port)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         number = 0
     if not 0 < number < 65536:
         raise BadDestination(

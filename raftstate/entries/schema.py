@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 from msgspec import inspect
@@ -12,7 +12,6 @@ from msgspec import inspect
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.wire import Wire
 
-T = TypeVar("T")
 ITEMS_MAX = 512
 """The maximum number of routes, splits, subsets or failover targets in one entry."""
 Duration = str | int | float
@@ -89,7 +88,7 @@ type_info_of: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 """Returns a schema's msgspec type information, for `raftstate.entries.spelling`."""
 
 
-def convert_entry(value: Any, schema: type[T], kind: str, name: str) -> T:
+def convert_entry[T](value: Any, schema: type[T], kind: str, name: str) -> T:
     """Convert a value to the type of its schema. Raises :class:`BadEntry`, which names the field."""
     try:
         return msgspec.convert(value, schema)

@@ -25,7 +25,7 @@ def transparent_proxy_of(entry: Mapping[str, Any] | None) -> TransparentProxy:
         return TransparentProxy()
     try:
         return _parse(entry["TransparentProxy"])
-    except (BadEntry, msgspec.ValidationError):
+    except BadEntry, msgspec.ValidationError:
         return TransparentProxy()
 
 

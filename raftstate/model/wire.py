@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -34,11 +34,7 @@ class Row(Wire, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
-T = TypeVar("T")
-D = TypeVar("D")
-
-
-def from_fields_of(kind: type[T], row: Any, **overrides: Any) -> T:
+def from_fields_of[T](kind: type[T], row: Any, **overrides: Any) -> T:
     """Build a ``kind`` from the same-named fields of ``row``, replacing those that ``overrides`` names.
 
     A field that is in neither gets its default.
@@ -77,11 +73,11 @@ def to_json(value: Any) -> bytes:
     return _json_encoder.encode(value)
 
 
-def from_json_or(data: bytes | str | None, kind: type[T], default: D) -> T | D:
+def from_json_or[T, D](data: bytes | str | None, kind: type[T], default: D) -> T | D:
     """Decode JSON into ``kind``. Return ``default`` if there is none, or if it is malformed."""
     try:
         return msgspec.json.decode(data, type=kind) if data else default
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return default
 
 
@@ -90,6 +86,6 @@ def to_msgpack(value: Any) -> bytes:
     return _msgpack_encoder.encode(value)
 
 
-def from_msgpack(data: bytes, kind: type[T]) -> T:
+def from_msgpack[T](data: bytes, kind: type[T]) -> T:
     """Decode MessagePack into ``kind``. Raises :class:`msgspec.ValidationError` naming the field."""
     return msgspec.msgpack.decode(data, type=kind)

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class LogSetting(Generic[T]):
+class LogSetting[T]:
     """The values of one setting, by the index of the entry that set them.
 
     The newest entry takes effect as soon as it is in the log, committed or not. If it is truncated, the previous one

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
 from raftstate.model.rows.hosts import host_id_in
@@ -11,7 +10,6 @@ from raftstate.state.result import ReadResult
 from raftstate.state.table import Group, Table, UndoLog
 
 RESOLVED_MAX = 4096
-Named = TypeVar("Named", Policy, Role)
 
 
 class Tokens(Table[str, Token]):
@@ -44,7 +42,7 @@ class Tokens(Table[str, Token]):
         self.resolved[secret_hash] = index, result
 
 
-class NamedRows(Table[str, Named]):
+class NamedRows[Named: (Policy, Role)](Table[str, Named]):
     """Rows by id, and by name."""
 
     def __init__(self, undo_log: UndoLog) -> None:

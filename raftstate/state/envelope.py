@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from hashlib import blake2b
-from typing import Any, Generic, TypeVar, Union
+from typing import Any, Union
 
 import msgspec
 
@@ -29,8 +29,6 @@ from raftstate.state.commands import (
 from raftstate.state.families import handlers
 from raftstate.state.request_ids import HASH_BYTES
 
-C = TypeVar("C", bound=Command)
-
 DEPTH_MAX = 32
 """Maximum nesting of free-form values such as ``config``. It is far below the decoder's recursion limit, which
 differs between replicas, so that all replicas reject the same commands.
@@ -41,7 +39,7 @@ class MalformedCommand(RaftError, ValueError):
     """The bytes are not a valid envelope; the message says where."""
 
 
-class Envelope(msgspec.Struct, Generic[C], frozen=True, array_like=True):
+class Envelope[C: Command](msgspec.Struct, frozen=True, array_like=True):
     """A command with its request ID and proposal time."""
 
     request_id: str

@@ -8,16 +8,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain, islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 BLOCK_ROWS_MAX = 512
 _LAST_CHARACTER = "\U0010ffff"
 
-K = TypeVar("K", str, tuple[str, str])
-R = TypeVar("R")
 
-
-class Block(Generic[K, R]):
+class Block[K: (str, tuple[str, str]), R]:
     """Consecutive rows with their keys, and the log index of each one's last change. Never empty."""
 
     __slots__ = ("indexes", "keys", "newest", "rows")
@@ -34,7 +31,7 @@ class Block(Generic[K, R]):
         return Block(self.keys[start:end], self.rows[start:end], self.indexes[start:end])
 
 
-class OrderedRows(Generic[K, R]):
+class OrderedRows[K: (str, tuple[str, str]), R]:
     """The blocks of one table. Iterating yields the keys; the table must not change meanwhile."""
 
     def __init__(self) -> None:

@@ -7,15 +7,13 @@ lookup of a key.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from raftstate.state.ordered_rows import Block, OrderedRows
 from raftstate.state.table import Table, TableCursor, UndoLog
 
-R = TypeVar("R")
 
-
-class OrderedTable(Table[str, R]):
+class OrderedTable[R](Table[str, R]):
     """Rows in key order. ``rows`` is a read-only view of ``order``."""
 
     def __init__(self, undo_log: UndoLog) -> None:
@@ -44,7 +42,7 @@ class OrderedTable(Table[str, R]):
         return _BlockCursor(self)
 
 
-class _RowsByKey(Mapping[str, R]):
+class _RowsByKey[R](Mapping[str, R]):
     def __init__(self, order: OrderedRows[str, R]) -> None:
         self._order = order
 
@@ -68,7 +66,7 @@ class _RowsByKey(Mapping[str, R]):
         return self._order.count
 
 
-class _BlockCursor(TableCursor[str, R]):
+class _BlockCursor[R](TableCursor[str, R]):
     def __init__(self, table: OrderedTable[R]) -> None:
         super().__init__(table)
         self._unread = table.order.between()[::-1]
@@ -82,7 +80,7 @@ class _BlockCursor(TableCursor[str, R]):
         self._unread.clear()
 
 
-class RemovedRanges(Table[object, list[Block[str, R]]]):
+class RemovedRanges[R](Table[object, list[Block[str, R]]]):
     """The blocks that were cut out of an `OrderedTable`, until their memory is reclaimed.
 
     It is not part of the replicated state. It is a table so that the undo log has each cut, and can revert it.

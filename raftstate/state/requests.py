@@ -121,5 +121,5 @@ def parse_time_us(text: str) -> int | None:
     try:
         moment = datetime.datetime.fromisoformat(text)
         return None if moment.tzinfo is None else (moment - _EPOCH) // _MICROSECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -132,7 +132,7 @@ def instance_problem(
     try:
         parsed = msgspec.convert(entry, _Entry)
         after = [_intention_of(store, name, parsed, source) for source in parsed.sources]
-    except (msgspec.ValidationError, Refused):
+    except msgspec.ValidationError, Refused:
         return ""  # the write itself reports that
     return contradiction(name, _rows(store, name), after, to_instances)
 

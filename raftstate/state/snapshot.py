@@ -211,7 +211,7 @@ def rows_of(table: type[Table[Any, Any]], chunk: bytes) -> list[Any]:
         name, body = _decoder.decode(chunk)
         rows = _rows_decoder.decode(body) if name == table.name else []
         return [msgspec.msgpack.decode(row, type=table.row_type) for row in rows]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
 
 
@@ -222,7 +222,7 @@ def trust_domain_in(chunk: bytes) -> str:
         if name != CA_CONFIG:
             return ""
         return next((_config_decoder.decode(row).trust_domain for row in _rows_decoder.decode(body)), "")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 
@@ -231,7 +231,7 @@ def index_in(chunk: bytes) -> int:
     try:
         name, body = _decoder.decode(chunk)
         return _header_decoder.decode(body).index if name == "lictor-state" else 0
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return 0
 
 
@@ -240,7 +240,7 @@ def rows_in(chunk: bytes) -> tuple[str, int]:
     try:
         name, body = _decoder.decode(chunk)
         return name, 0 if name in ("lictor-state", "end") else len(_rows_decoder.decode(body))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return "", 0
 
 

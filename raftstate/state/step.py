@@ -6,7 +6,7 @@ A *watch key*, such as ``("service", "web")``, names a part of the state. Touchi
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -16,9 +16,6 @@ from raftstate.state.changes import WatchKey, folded
 from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 from raftstate.state.table import Table
-
-K = TypeVar("K", bound=Hashable)
-R = TypeVar("R", bound=msgspec.Struct)
 
 TYPED_EQUALITY_LEVEL = 2
 """Below this feature level, a write that only changes 1 to true is skipped, as the older servers skip it."""
@@ -65,7 +62,7 @@ class Step:
             self.touched.update(map(folded, marks))
         return frozenset(self.touched.union(marks)) if self.touched else frozenset(marks)
 
-    def stamp(self, row: R, old: R | None) -> R | None:
+    def stamp[R: msgspec.Struct](self, row: R, old: R | None) -> R | None:
         """Return the row with its indexes set, or None if the stored row is already equal."""
         if old is None:
             return replace(row, create_index=self.index, modify_index=self.index)
@@ -74,7 +71,7 @@ class Step:
             return None
         return replace(row, modify_index=self.index)
 
-    def put(self, table: Table[Any, R], row: R, *watch: WatchKey) -> bool:
+    def put[R: msgspec.Struct](self, table: Table[Any, R], row: R, *watch: WatchKey) -> bool:
         """Store a row with its indexes and touch the watch keys; return False if the row is unchanged."""
         key = table.key_of(row)
         stamped_row = self.stamp(row, table.rows.get(key))
@@ -85,7 +82,7 @@ class Step:
             self.touch(*watch_key)
         return True
 
-    def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, deleted: WatchKey = ()) -> bool:
+    def remove[K: Hashable](self, table: Table[K, Any], key: K, *watch: WatchKey, deleted: WatchKey = ()) -> bool:
         """Remove a row, touch the ``watch`` keys and mark ``deleted`` as deleted; return False if there is no row."""
         if table.remove(key) is None:
             return False
@@ -101,7 +98,7 @@ def cas_matches(cas_index: int | None, old: Any) -> bool:
     return cas_index is None or cas_index == (0 if old is None else old.modify_index)
 
 
-def equal_except_indexes(row: R, old: R) -> bool:
+def equal_except_indexes[R: msgspec.Struct](row: R, old: R) -> bool:
     """Whether two rows are equal except for their indexes."""
     return replace(row, create_index=old.create_index, modify_index=old.modify_index) == old  # type: ignore[attr-defined]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from raftstate.state.acl_tables import Bootstraps, Policies, Roles, Tokens
 from raftstate.state.catalog_tables import Checks, Nodes, Services
@@ -16,8 +16,6 @@ from raftstate.state.request_table import Requests
 from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import Autopilot, CAConfigs, CARoots, ConfigEntries, Revocations, SealedKeys
 from raftstate.state.table import Table, UndoLog
-
-T = TypeVar("T", bound=Table[Any, Any])
 
 
 class Store:
@@ -65,7 +63,7 @@ class Store:
             tables += [value] if isinstance(value, Table) else value.values() if value is self._family_tables else ()
         return tables
 
-    def of(self, kind: type[T]) -> T:
+    def of[T: Table[Any, Any]](self, kind: type[T]) -> T:
         """Return one of the ``family_tables`` by its class."""
         table: T = self._family_tables[kind]
         return table

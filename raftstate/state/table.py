@@ -9,20 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from typing import Any, ClassVar, Generic, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 import msgspec
 
-K = TypeVar("K", bound=Hashable)
-R = TypeVar("R")
-G = TypeVar("G", bound=Hashable)
-
-Group = tuple[dict[Any, dict[K, R]], Any]
+type Group[K: Hashable, R] = tuple[dict[Any, dict[K, R]], Any]
 UndoLog = list[tuple["Table[Any, Any]", Any, Any]]
 """What the running command replaced: (table, key, row before or None), oldest first."""
 
 
-class Table(Generic[K, R]):
+class Table[K: Hashable, R]:
     """Rows by key. Read ``rows`` freely, but change it only through `put` and `remove`. Each table is a subclass."""
 
     name: ClassVar[str]
@@ -119,7 +115,7 @@ class Table(Generic[K, R]):
             cursor.preserve(key, old)
 
 
-class ValueTable(Table[K, R]):
+class ValueTable[K: Hashable, R](Table[K, R]):
     """A table whose rows (plain numbers, for example) do not contain their key. Snapshots store key-row pairs."""
 
     def pack(self, key: K, row: R) -> tuple[K, R]:
@@ -130,7 +126,7 @@ class ValueTable(Table[K, R]):
         return key, row
 
 
-class TableCursor(Generic[K, R]):
+class TableCursor[K: Hashable, R]:
     """A table's rows at the time the cursor was opened, regardless of later changes."""
 
     def __init__(self, table: Table[K, R]) -> None:
@@ -165,12 +161,12 @@ def undo(undo_log: UndoLog) -> None:
     undo_log.clear()
 
 
-def in_order(rows: Mapping[Any, R]) -> list[R]:
+def in_order[R](rows: Mapping[Any, R]) -> list[R]:
     """Return rows in the order of their keys."""
     return [rows[key] for key in sorted(rows)]
 
 
-def group_remove(index: dict[G, dict[K, R]], group: G, key: K) -> None:
+def group_remove[G: Hashable, K: Hashable, R](index: dict[G, dict[K, R]], group: G, key: K) -> None:
     """Remove a row from a group, and the group itself if it becomes empty. A row may list a group twice."""
     rows = index.get(group)
     if rows is None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os.path
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftstate.errors import DataDamaged, JournalDamaged, JournalFailed, SnapshotDamaged
 from raftstate.storage.disk import Disk
@@ -23,10 +22,8 @@ from raftstate.storage.snapshots import SnapshotStore
 
 JOURNAL, SNAPSHOTS, MARK = "journal", "snapshots", "high-water-mark"
 
-J = TypeVar("J", bound=Journal)
 
-
-def open_journal(
+def open_journal[J: Journal](
     disk: Disk, directory: str, snapshots: SnapshotStore, make: Callable[..., J], mark_interval_s: float = INTERVAL_S
 ) -> J:
     """Verify a Raft directory, and open its journal with `make`, which takes the arguments of `Journal`.

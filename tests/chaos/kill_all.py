@@ -62,7 +62,7 @@ async def _put(http: aiohttp.ClientSession, address: str, key: str) -> bool | No
         async with http.put(f"http://{address}/v1/kv/{key}?cas=0", data=key, headers=headers) as answer:
             text = await answer.text()
             return text.strip() == "true" if answer.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return None
 
 

@@ -74,7 +74,7 @@ class _Writer(threading.Thread):
                 connection.request("PUT", f"/v1/kv/full/{number}", self.value)
                 if connection.getresponse().status == 200:
                     self.acknowledged.append(f"full/{number}")
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 self.stopping.wait(0.05)
             finally:
                 connection.close()

@@ -35,7 +35,7 @@ async def _write(http: aiohttp.ClientSession, url: str, acknowledged: list[float
                 if answer.status == 200:
                     acknowledged.append(time.monotonic())
                     continue
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             pass  # the gap is what is measured
         await asyncio.sleep(PAUSE_S)
 

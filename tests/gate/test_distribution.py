@@ -53,12 +53,12 @@ def test_a_release_has_a_wheel_for_each_supported_python() -> None:
     [
         ("3.6.5", "2026-04-30", []),
         ("3.6.5", "2026-05-01", ["OpenSSL 3.6"]),
-        ("3.5.9", "2029-04-01", ["Python 3.13"]),
-        ("3.5.9", "2031-01-01", ["Python 3.13", "OpenSSL 3.5"]),
+        ("3.5.9", "2030-01-01", ["OpenSSL 3.5"]),
+        ("3.5.9", "2031-04-01", ["Python 3.15", "OpenSSL 3.5"]),
         ("3.50.0", "2027-01-01", ["OpenSSL 3.50"]),
     ],
 )
 def test_a_release_needs_six_months_of_support(openssl: str, today: str, refused: list[str]) -> None:
     problems = runpy.run_path(str(ROOT / "packaging/check-release"))["problems"]
-    lock = f"linux-64/libpython-3.13.1-0.conda\nlinux-64/openssl-{openssl}-0.conda\nlinux-64/python-3.13.1-0.conda\n"
+    lock = f"linux-64/libpython-3.15.1-0.conda\nlinux-64/openssl-{openssl}-0.conda\nlinux-64/python-3.15.1-0.conda\n"
     assert re.findall(r"life of (\w+ \S+)", str(problems(lock, date.fromisoformat(today)))) == refused

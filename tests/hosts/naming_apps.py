@@ -89,7 +89,7 @@ def _call(host: str, endpoint: tuple[str, int], style: str) -> object:
         connection.request("GET", f"http://{authority}/" if style == PROXY else "/", headers={"Host": authority})
         response = connection.getresponse()
         return json.load(response) if response.status == 200 else None
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return None
     finally:
         connection.close()

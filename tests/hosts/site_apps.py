@@ -26,7 +26,7 @@ async def respond(name: str, reader: asyncio.StreamReader, writer: asyncio.Strea
     try:
         while await reader.readuntil(b"\r\n\r\n"):
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(name), name.encode()))
-    except (OSError, EOFError):
+    except OSError, EOFError:
         writer.close()
 
 

@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, STDOUT
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -51,7 +51,6 @@ PATIENCE_S = 180.0
 _PATH = f"{PROGRAMS}/env/bin:{PROGRAMS}/deb/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _READ_ONLY_CGROUPS = 'for m in $(findmnt -rno TARGET -t cgroup,cgroup2); do mount -o remount,bind,ro "$m"; done'
 _HOLD = "echo ready; cat"
-T = TypeVar("T")
 
 
 def missing_programs() -> list[str]:
@@ -60,7 +59,7 @@ def missing_programs() -> list[str]:
     return [name for name in names if shutil.which(name, path=_PATH) is None]
 
 
-def wait_for(condition: Callable[[], T], what: str, timeout_s: float = PATIENCE_S) -> T:
+def wait_for[T](condition: Callable[[], T], what: str, timeout_s: float = PATIENCE_S) -> T:
     """Return the first true result of a condition. A failed assertion or command counts as false."""
     return promises.wait_until(condition, timeout_s, what=what, ignoring=(AssertionError,))
 

@@ -7,6 +7,7 @@ import os
 import platform
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,7 +20,7 @@ from tests.support.nodes.processes import need
 from tests.support.nodes.released import PREVIOUS, Release, released
 from tests.support.plugins.isolation import host_network
 
-PYTHON = "/usr/bin/python3"
+PYTHON = os.path.realpath(sys.executable)
 DOWNLOADS = "build/bundle/downloads"
 TOOLCHAIN = ROOT / "build/bundle/toolchain"
 """Left by the build. It has glibc 2.28 and an ``openssl`` with post-quantum key exchange."""

@@ -67,7 +67,7 @@ def test_planted_bug_of_a_skipped_sync_is_caught(
     for seed in range(20):
         try:
             run_seed(seed, SimDisk(seed))
-        except (AssertionError, JournalDamaged):
+        except AssertionError, JournalDamaged:
             caught += 1
     assert caught >= 10
 

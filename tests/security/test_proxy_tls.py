@@ -39,7 +39,7 @@ async def knock(port: int, tls: ssl.SSLContext | None, data: bytes = b"GET / HTT
                 writer.close()
                 with contextlib.suppress(OSError):
                     await writer.wait_closed()
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 

@@ -212,7 +212,7 @@ class SimServer:
             self.disk.crash_after(self._world.rng.randint(0, 3))
             try:
                 self._syncs[0]()
-            except (SimCrash, OSError, RaftError, RuntimeError):
+            except SimCrash, OSError, RaftError, RuntimeError:
                 pass  # that the sync does not end well is the point
         self._unplug()
 

@@ -63,7 +63,7 @@ class L4App:
                 else:
                     writer.write(f"{self._instance} {ident} {payload}\n".encode())
                 await writer.drain()
-        except (ConnectionError, ValueError):
+        except ConnectionError, ValueError:
             pass  # cut in the middle: the load tells whether that was in order
         finally:
             self.live.pop(writer, None)

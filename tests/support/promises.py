@@ -114,7 +114,7 @@ def waited_s() -> float:
     """Return the seconds since boot in which some task waited for a CPU, or 0 if the kernel does not report it."""
     try:
         some = PRESSURE.read_text().splitlines()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
     return int(some.rpartition("total=")[2]) / 1e6
 

@@ -103,7 +103,7 @@ def table(names: Iterable[str], runs: Sequence[Run], revision: str) -> str:
         else:
             rows.append((name, "-", NOT_RUN, "-", ""))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
     for run in (run for run in runs if run.outcome == FAILED):
         lines += ["", f"{run.part} has failed at {run.revision}. Its log: {run.log}"]
         lines += (f"    {test}" for test in dict.fromkeys(run.failures))

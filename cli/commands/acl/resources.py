@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -55,11 +55,8 @@ CommandSpec = tuple[tuple[Flag, ...], str]
 """The flags that define an object, and example arguments."""
 
 
-T = TypeVar("T", bound=Mapping[str, Any])
-
-
 @dataclass(frozen=True)
-class ObjectType(Generic[T]):
+class ObjectType[T: Mapping[str, Any]]:
     """One kind of ACL object and its commands."""
 
     noun: str

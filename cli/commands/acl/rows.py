@@ -69,8 +69,8 @@ def print_expanded(token: TokenRow) -> None:
         echo("\n".join(f"  {line}" for line in policy["Rules"].splitlines()))
 
 
-def print_rows(
-    args: Args, objects: Sequence[rows.R], columns: rows.Columns[rows.R], *, policies: bool = False
+def print_rows[R: Mapping[str, object]](
+    args: Args, objects: Sequence[R], columns: rows.Columns[R], *, policies: bool = False
 ) -> None:
     """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
     text = format_objects(objects, policies=policies) if called_as_consul() and not args.boolean("json") else None

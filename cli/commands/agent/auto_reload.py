@@ -19,7 +19,7 @@ def fingerprint(files: Iterable[Path]) -> Fingerprint:
     """Return a fingerprint of the files; empty if any file is missing."""
     try:
         stats = [(str(file), file.stat()) for file in files]
-    except (OSError, UsageError):
+    except OSError, UsageError:
         return frozenset()
     return frozenset((name, item.st_ino, item.st_size, item.st_mtime_ns) for name, item in stats)
 

@@ -147,7 +147,7 @@ def _keys_together(api: Api, names: list[str]) -> list[Row] | None:
     """Read keys in a transaction; None if that fails. Proxies, rate limits and retries take it for a write."""
     try:
         outcome: Any = api.catalog.read_keys(names)
-    except (Rejected, NoAgent, Busy, OutcomeUnknown):
+    except Rejected, NoAgent, Busy, OutcomeUnknown:
         return None  # if a key is at fault, its own read tells why
     return [key_from_api(item["KV"]) for item in outcome["Results"] if item["KV"]["ModifyIndex"]]
 

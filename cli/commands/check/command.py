@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cli.api.client import API_FLAGS, Api
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 
-T = TypeVar("T")
 
 commands = Commands()
 
@@ -278,7 +277,7 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
     yield from _query("sidecar ports", api.mesh.port_probes(), cluster.incoming)
 
 
-def _query(
+def _query[T](
     name: str, read: Read[T], evaluate: Callable[[T], Iterable[Finding]], accepted: tuple[int, ...] = ()
 ) -> Iterator[Finding]:
     """Query the agent and evaluate the response. A rejected request is a finding too."""

@@ -59,7 +59,7 @@ def clock() -> Finding:
     """Check whether NTP synchronises the kernel's clock (adjtimex(2))."""
     try:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         state = -1
     return clock_finding(state)
 

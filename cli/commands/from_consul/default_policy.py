@@ -28,7 +28,7 @@ def loses_default_access(source: object, destination: ApiClient) -> bool:
         if acl_policy(source.agent.info().fetch()["DebugConfig"]) != "allow":
             return False
         anonymous = destination.acl.tokens.by_id(ANONYMOUS_ID, {"expanded": "true"}).fetch()
-    except (UserFacingError, KeyError):  # the import itself reports errors
+    except UserFacingError, KeyError:  # the import itself reports errors
         return False
     return anonymous.get("AgentACLDefaultPolicy") == "deny"
 
@@ -39,5 +39,5 @@ def may_allow_by_default(source: object) -> bool:
         return True
     try:
         return intention_policy(source.agent.info().fetch()["DebugConfig"]) == "allow"
-    except (Rejected, KeyError):
+    except Rejected, KeyError:
         return True

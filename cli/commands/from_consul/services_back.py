@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.errors import CliError, Rejected
@@ -33,9 +33,6 @@ _SERVICE_FIELDS = ("ID", "Service", "Tags", "Address", "Port", "Meta", "TaggedAd
 """Without ``Ports``, which Consul before 1.22 rejects: a copy has the default port."""
 _CHECK_FIELDS = ("CheckID", "Name", "Status", "ServiceID")
 _RESERVED_META = ("consul-", "external-")
-
-
-T = TypeVar("T")
 
 
 def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
@@ -127,7 +124,7 @@ def _pick(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
     return {name: row[name] for name in names if row.get(name)}
 
 
-def _fetch_whole(api: Api, read: Read[T]) -> T:
+def _fetch_whole[T](api: Api, read: Read[T]) -> T:
     """Return an endpoint's JSON. ``complete``: fail if ACLs hide rows, whose copies would then be removed."""
     response = read.send()
     if response.is_filtered:

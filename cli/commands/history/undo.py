@@ -106,7 +106,7 @@ def _write_and_objects(args: Args) -> tuple[str, list[str]]:
         return "", words
     try:
         return (words[0] if _ID.fullmatch(words[0]) else str(whole_number(words[0]))), words[1:]
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         raise UsageError(
             "lictor undo: give the ID of a write from lictor history, such as 812-5f3a9c1e, or objects with -to, "
             "such as: lictor undo -prefix key/app/ -to 10m"

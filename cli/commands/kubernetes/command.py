@@ -146,7 +146,7 @@ def injector(args: Args) -> None:
 
     try:
         resources = dict(json.loads(args.text("resources", "{}")))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise UsageError("lictor kubernetes injector: -resources must be a JSON object") from None
     _exit_on_sigterm()
     injection = Injection(

@@ -229,7 +229,7 @@ class Semaphore(SessionLock):
             state = json.loads(base64.b64decode(row["Value"] or ""))
             limit = int(state["Limit"])
             listed_holders = set(state["Holders"] or ())
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise LockConflict(f"the key {self.key} is not a semaphore; choose another PREFIX") from None
         if limit != self.limit:
             raise LockConflict(f"the semaphore {self.key} has a limit of {limit} holders, but -n is {self.limit}")

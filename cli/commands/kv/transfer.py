@@ -73,7 +73,7 @@ def import_keys(args: Args) -> None:
                 for key in _write(api, _batches(_stored(checked, args.text("prefix")))):
                     echo(last_line, end="")
                     last_line = f"Imported: {one_line(key)}\n"
-            except (UserFacingError, KeyboardInterrupt):
+            except UserFacingError, KeyboardInterrupt:
                 echo(last_line, end="")
                 raise
     echo(last_line, end="")
@@ -133,7 +133,7 @@ def _failed_operation(error: Rejected, batch: list[Entry]) -> Rejected:
         first = json.loads(str(error))["Errors"][0]
         key, _, _ = batch[first["OpIndex"]]
         return Rejected(f"cannot import {one_line(key)}: {first['What']}. Only the listed keys were written", 409)
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return error
 
 

@@ -121,7 +121,7 @@ def _serves_keys(server: StatusSource, paused: threading.Event) -> bool:
     except Rejected as error:
         if error.status != 403:  # the migration's token is deleted at its end
             return False
-    except (UserFacingError, NodeError):
+    except UserFacingError, NodeError:
         return False
     paused.clear()
     return True
@@ -211,7 +211,7 @@ def _cancelled_on_failure(lictor: Lictor) -> Iterator[None]:
         yield
     except _Cancelled:
         raise
-    except (UserFacingError, KeyboardInterrupt):
+    except UserFacingError, KeyboardInterrupt:
         handover.resume(lictor)
         note(_CANCELLED)
         raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from cli.api.client import Api
 from cli.commands.mesh.peering import styled_state
@@ -44,10 +44,7 @@ HIDDEN_SIDECARS = (
 )
 
 
-T = TypeVar("T")
-
-
-def get_diagnosis(api: Api, read: Read[T], takes_s: float = 0.0) -> Response[T]:
+def get_diagnosis[T](api: Api, read: Read[T], takes_s: float = 0.0) -> Response[T]:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
     return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else takes_s)
 

@@ -329,7 +329,7 @@ def _resume(
         if token is not None and lockout.is_token_of_refused_servers(token, servers, config, node, directory):
             return False
         api = _start_agent(supervisor, directory, node, joined=config)
-    except (LockedOut, ClonedHost):
+    except LockedOut, ClonedHost:
         if args.boolean("rejoin"):
             return False
         raise

@@ -39,7 +39,7 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
         current = api.acl.tokens.all().fetch()
         msgspec.convert(current, list[dict[str, Any]])  # any other JSON must not prevent the restore
         of_hosts = token_owners(api)
-    except (UserFacingError, msgspec.ValidationError):
+    except UserFacingError, msgspec.ValidationError:
         return  # ACLs are disabled, or the restore will fail too
     hashes = {token.secret_hash for token in saved}
     accessors = {ANONYMOUS_ID, *(row.accessor_id for row in saved)}

@@ -34,7 +34,7 @@ def local_configuration(agent: AgentSelf, included: Sequence[str]) -> dict[str, 
         words = process.cmdline()
         with chdir(process.cwd()), WarningsTo(lambda text: None), lenient():
             return configuration(_consul_arguments(words[words.index("agent") + 1 :], included))
-    except (OSError, ValueError, psutil.Error, UserFacingError):
+    except OSError, ValueError, psutil.Error, UserFacingError:
         return None
 
 

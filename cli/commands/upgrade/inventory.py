@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -28,9 +28,6 @@ _UNKNOWN_TO_RELEASE = (400, 404, 405, 501)
 _QUICK_READS = 200
 
 
-T = TypeVar("T")
-
-
 class Inventory:
     """A cluster's objects. Each list is read once, when it is first needed. Reads raise UserFacingError."""
 
@@ -40,7 +37,7 @@ class Inventory:
         self.is_filtered = False
         """Whether ACLs hid objects from a list that was read."""
 
-    def read(self, read: Read[T]) -> T | None:
+    def read[T](self, read: Read[T]) -> T | None:
         """Return the body of a response; None if the cluster has no such objects."""
         path = read.path
         if path not in self._responses:

@@ -98,7 +98,7 @@ class Caller:
                 error = await (_connect(url) if is_tcp else _get(url, route.error_status))
         except TimeoutError:
             error = f"no response within {TIMEOUT_S:g} s"
-        except (OSError, aiohttp.ClientError):
+        except OSError, aiohttp.ClientError:
             error = "connection failed"
         if caller not in self.down:
             self.calls.append(MeshCall(route.name, begin_s, self._now_s(), error, is_timed=not is_tcp))

@@ -148,7 +148,7 @@ def _read_token(path: str) -> str:
     """Return the token of a cluster's ``acl_token_file``, if it can be read."""
     try:
         return Path(path).read_text().strip() if path else ""
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 

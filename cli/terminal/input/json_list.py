@@ -88,7 +88,7 @@ class _Reader:
         while True:
             try:
                 end = _DECODER.raw_decode(self._text, self._position)[1]
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 end = 0
             # A number that ends near the window's end may go on in the next block, as in "1" and "e+5".
             if 0 < end < len(self._text) - 2:

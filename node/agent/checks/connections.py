@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from node.agent.checks.resolving import Resolve, connect_first, family_of
 from node.config.definitions.services_and_checks import CheckDefinition
@@ -31,8 +31,6 @@ _HANDSHAKE_ADVICE = (
     "ciphers such as ECDHE-RSA-AES128-SHA"
 )
 
-T = TypeVar("T")
-
 
 class CheckTls:
     """The CAs that checks trust besides the system's, and the certificate that they present. Immutable."""
@@ -54,7 +52,7 @@ class CheckTls:
             self._contexts[key] = self._new_context(*key)
         return self._contexts[key]
 
-    async def attempt(self, connect: Callable[[CheckTls], Awaitable[T]]) -> T:
+    async def attempt[T](self, connect: Callable[[CheckTls], Awaitable[T]]) -> T:
         """Call ``connect`` with this object, and with `anonymous` if the server may have rejected the certificate.
 
         A server for which client certificates are optional still rejects one from a CA that it does not know. It
@@ -62,9 +60,9 @@ class CheckTls:
         """
         try:
             return await connect(self)
-        except (ConnectionRefusedError, ssl.SSLCertVerificationError):
+        except ConnectionRefusedError, ssl.SSLCertVerificationError:
             raise
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             if self.key_pair is not None:
                 with contextlib.suppress(OSError):
                     return await connect(self.anonymous)

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
 from raftstate import lookups
 from raftstate.model.values.address import is_ip
 from raftstate.model.values.internal_address import internal_address_kind
-
-T = TypeVar("T")
 
 
 class InternalAddressError(OSError):
@@ -42,7 +40,7 @@ async def external_addresses(host: str) -> list[str]:
     return allowed
 
 
-async def connect_first(
+async def connect_first[T](
     resolve: Resolve,
     host: str,
     connect: Callable[[str], Coroutine[Any, Any, T]],

@@ -149,7 +149,7 @@ class KeySet(Observable):
         try:
             self._saved = (await asyncio.to_thread(_read, self._path)).decode()
             self._replace(self._saved)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # there is no usable cache file; the set is fetched below
         cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_TTL_S, CACHE_TTL_MIN_S)
         for _ in rounds():

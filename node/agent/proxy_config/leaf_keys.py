@@ -80,7 +80,7 @@ def hosts_of(leaf_pem: str) -> frozenset[str]:
     try:
         certificate = x509.load_pem_x509_certificates(leaf_pem.encode())[0]
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, IndexError, x509.ExtensionNotFound):
+    except ValueError, IndexError, x509.ExtensionNotFound:
         return frozenset()
     return frozenset((*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))))
 
@@ -89,14 +89,14 @@ def signed_by(leaf_pem: str, root_pem: str, intermediates: tuple[str, ...] = ())
     """Whether the leaf's issuer is this root or one of its intermediates (by name, key identifier and signature)."""
     try:
         leaf = x509.load_pem_x509_certificates(leaf_pem.encode())[0]
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return False
     named = extension_of(leaf, x509.AuthorityKeyIdentifier)
     for pem in (root_pem, *intermediates):
         try:
             issuer = x509.load_pem_x509_certificate(pem.encode())
             leaf.verify_directly_issued_by(issuer)
-        except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError):
+        except InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError:
             continue
         if named is None or key_id_of(issuer) in (b"", named.key_identifier):
             return True

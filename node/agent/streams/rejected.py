@@ -54,7 +54,7 @@ class RejectedProxies:
             self._failed_starts[sidecar_id] = pid
             raise ProxyTooOld(TOO_OLD)
 
-    async def updates(self, definition: ServiceDefinition) -> AsyncGenerator[SidecarUpdate, None]:
+    async def updates(self, definition: ServiceDefinition) -> AsyncGenerator[SidecarUpdate]:
         """Yield the update as a heartbeat, so that the proxy does not keep reconnecting."""
         # A proxy prints the token error. An ingress gateway stops only if it has no listeners (upstreams).
         upstreams = None if self._is_sidecar(definition) else ()

@@ -88,7 +88,7 @@ class AgentAddress(NamedTuple):
             parts = urllib.parse.urlsplit(urllib.parse.urljoin(self.url + path, location))
             prefix, version, rest = parts.path.partition("/v1/")
             moved = AgentAddress.parse(f"{parts.scheme}://{parts.netloc}{prefix}")
-        except (ValueError, UsageError):
+        except ValueError, UsageError:
             return None
         is_same_path = urllib.parse.unquote(version + rest) == urllib.parse.unquote(path.partition("?")[0])
         is_secure = self.scheme != "unix" and moved.scheme in (self.scheme, "https")

@@ -341,7 +341,7 @@ class ApiClient(Subjects):
         local = self.copy_with(datacenter="", query={})
         try:
             return str(local.catalog.datacenters().fetch()[0])
-        except (NoLeader, Rejected):  # that endpoint needs a server, and this one a token
+        except NoLeader, Rejected:  # that endpoint needs a server, and this one a token
             return str(local.agent.info().fetch()["Config"]["Datacenter"])
 
     def require_own_datacenter(self) -> None:
@@ -357,7 +357,7 @@ class ApiClient(Subjects):
         try:
             with self._exchange(Request("GET", VERSION_PATH), timeout_s=timeout_s):
                 return True
-        except (_ConnectionLost, UserFacingError):
+        except _ConnectionLost, UserFacingError:
             return False
 
     @contextmanager

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from node.api.client.errors import ApiError
 from proxy.http_client.agent_messages import Headers
@@ -15,10 +15,8 @@ RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 Its value is ``all`` if ACLs would hide every result, or ``some`` if they may hide a part.
 """
 
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Response(NamedTuple, Generic[T_co]):
+class Response[T](NamedTuple):
     """A response: its status (200, unless the caller allows others), headers and body."""
 
     status: int
@@ -26,11 +24,11 @@ class Response(NamedTuple, Generic[T_co]):
     """Case-insensitive, because a proxy in front of the agent may change the case of names."""
     body: bytes
 
-    def json(self) -> T_co:
+    def json(self) -> T:
         """Return the decoded body."""
         try:
-            return cast("T_co", json.loads(self.body))
-        except (ValueError, RecursionError):
+            return cast("T", json.loads(self.body))
+        except ValueError, RecursionError:
             raise ApiError(f"the agent's response is not JSON: {self.body[:80]!r}. Is this a Lictor agent?") from None
 
     @property

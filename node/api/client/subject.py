@@ -6,7 +6,7 @@ import socket
 import urllib.parse
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import IO, Any, Generic, TypeVar, cast
+from typing import IO, Any, cast
 
 from node.api.client.response import Response
 
@@ -21,7 +21,6 @@ Body = Mapping[str, Any]
 """A JSON object that is sent."""
 OnConnect = Callable[[socket.socket], None] | None
 """Receives a request's socket before the request is sent."""
-T_co = TypeVar("T_co", covariant=True)
 
 
 class Sender(ABC):
@@ -74,7 +73,7 @@ class Sender(ABC):
         """Tell the user if ACLs hide results. Only a command's client has a user to tell."""
 
 
-class Read(Generic[T_co]):
+class Read[T]:
     """A GET that has not been sent yet. Each method sends it, and raises UserFacingError."""
 
     def __init__(self, sender: Sender, path: str, params: Params = ()) -> None:
@@ -82,27 +81,27 @@ class Read(Generic[T_co]):
         self.path = path
         self.params = _pairs(params)
 
-    def fetch(self, *, accepted: tuple[int, ...] = (), takes_s: float = 0.0) -> T_co:
+    def fetch(self, *, accepted: tuple[int, ...] = (), takes_s: float = 0.0) -> T:
         """Return the result. ``accepted`` are further statuses that come with one."""
         return self.send(accepted=accepted, takes_s=takes_s).json()
 
-    def find(self, absent: tuple[int, ...] = (404,)) -> T_co | None:
+    def find(self, absent: tuple[int, ...] = (404,)) -> T | None:
         """Return the result, or None if the status is one of ``absent``."""
         response = self.send(accepted=absent)
         return response.json() if response.status == 200 else None
 
-    def rows(self, *, allow_404: bool = False) -> T_co:
+    def rows(self, *, allow_404: bool = False) -> T:
         """Return a listing, and report it if ACLs hide rows. With ``allow_404``, a 404 is an empty list."""
         response = self.send(accepted=(404,) if allow_404 else ())
-        rows = response.json() if response.status == 200 else cast("T_co", [])
+        rows = response.json() if response.status == 200 else cast("T", [])
         self._sender.report_filtered(response, is_empty=not rows)
         return rows
 
-    def download(self, file: IO[bytes], *, accepted: tuple[int, ...] = ()) -> Response[T_co]:
+    def download(self, file: IO[bytes], *, accepted: tuple[int, ...] = ()) -> Response[T]:
         """Write a result of any size to a file, and return the response without it."""
         return self._sender.get(self.path, self.params, accepted=accepted, into=file)
 
-    def send(self, params: Params = (), *, accepted: tuple[int, ...] = (), takes_s: float = 0.0) -> Response[T_co]:
+    def send(self, params: Params = (), *, accepted: tuple[int, ...] = (), takes_s: float = 0.0) -> Response[T]:
         """Return the whole response. ``params`` are added, such as those of a blocking query.
 
         ``takes_s`` is how long the agent may block or wait for others; it is added to the timeout.

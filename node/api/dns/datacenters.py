@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -34,7 +34,6 @@ from raftstate.model.values.name_case import name_key
 if TYPE_CHECKING:
     from node.multicluster.consul_fallback.client import ConsulFallback
 
-T = TypeVar("T")
 MEMOS_MAX = 1024
 
 
@@ -91,7 +90,7 @@ class OtherDatacenters:
         """The secret of the agent's DNS token."""
         return "" if self._access is None else self._access.agent_tokens.secret_for("dns")
 
-    def memo(self, key: Any, result: QueryResult, compute: Callable[[], T]) -> T:
+    def memo[T](self, key: Any, result: QueryResult, compute: Callable[[], T]) -> T:
         """Return the result of ``compute``, which is called once for each version of a query's value."""
         cached = self._memos.get(key)
         if cached is None or cached[0] is not result.raw:

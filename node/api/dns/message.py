@@ -72,7 +72,7 @@ def addresses_in(message: bytes) -> list[Address]:
         return [
             Address(item.rtype, bytes(item.rdata.data)) for item in answers if item.rtype in (QTYPE.A, QTYPE.AAAA)
         ]
-    except (DNSError, struct.error, ValueError, IndexError, KeyError):
+    except DNSError, struct.error, ValueError, IndexError, KeyError:
         return []
 
 

@@ -267,6 +267,6 @@ def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:
         if unpacker.unconsumed_tail:
             return None
         counter, rows = msgspec.json.decode(text, type=tuple[int, list[tuple[str, str, int, str]]])
-    except (zlib.error, ValueError, RecursionError):
+    except zlib.error, ValueError, RecursionError:
         return None
     return (counter, rows) if len(rows) <= CHAINS_MAX else None

@@ -177,7 +177,7 @@ class CheckConnection(asyncio.Protocol):
             if self._name is not None or self._head_bytes > HEAD_BYTES_MAX:
                 raise ValueError
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade, ValueError):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade, ValueError:
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:

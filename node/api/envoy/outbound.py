@@ -136,6 +136,6 @@ def parse_state(state: str) -> dict[str, str]:
     """Return the state of each upstream from the listener's version, a JSON object. Invalid state is ignored."""
     try:
         states: Any = json.loads(state)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return {name: text for name, text in states.items() if isinstance(text, str)} if isinstance(states, dict) else {}

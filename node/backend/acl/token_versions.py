@@ -11,15 +11,12 @@ import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from hashlib import blake2b
-from typing import TypeVar
 
 from node.backend.protocol.wire import TokenVersions, encode
 from node.errors import OutdatedToken
 from raftstate.model.rows.acl import Grants
 
 ATTEMPTS_MAX = 3
-
-T = TypeVar("T")
 
 
 def version_of(grants: Grants) -> bytes:
@@ -80,7 +77,7 @@ def record_write() -> None:
         lookups._is_settled = True
 
 
-async def with_current_tokens(request: Callable[[], Awaitable[T]], inherited: TokenVersions = ()) -> T:
+async def with_current_tokens[T](request: Callable[[], Awaitable[T]], inherited: TokenVersions = ()) -> T:
     """Authorize and serve a request; again with the leader's tokens, if this node's were outdated.
 
     Raises OutdatedToken if one of the ``inherited`` versions is outdated, which only their sender can correct.

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from heapq import heappop, heappush, heapreplace
 from itertools import count
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
 Path = Sequence[Hashable]
 """All paths of one queue have the same length."""
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """A flow, which holds either items or further flows."""
 
     __slots__ = ("_charged", "_clock", "_flows", "_items", "_size", "_ties", "_turns")

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from node.backend.fairness.fair_queue import FairQueue, Path
 from node.backend.fairness.usage import Ledger, Party, Usage
@@ -53,8 +53,6 @@ _UNMETERED_STEP_S = SLICE_S / 4
 _CPU = counter("lictor_request_cpu_seconds_total", "CPU time of HTTP handlers and of queries over RPC.").labels()
 _WAITED = counter("lictor_request_queue_seconds_total", "Time that requests waited for their turn.").labels()
 _THROTTLED = counter("lictor_requests_throttled_total", "Requests rejected because their queue was full.").labels()
-
-T = TypeVar("T")
 
 
 class Scheduler:
@@ -189,7 +187,7 @@ class Work:
         return part
 
     @types.coroutine
-    def run(self, awaitable: Awaitable[T]) -> Generator[Any, None, T]:
+    def run[T](self, awaitable: Awaitable[T]) -> Generator[Any, None, T]:
         """Await a coroutine, taking turns with other requests. Raises Throttled."""
         coroutine = awaitable.__await__()
         node = self._scheduler
@@ -234,7 +232,7 @@ class Work:
             self._scheduler.charge(self, len(chunk) * SEND_S_PER_BYTE)
             yield chunk
 
-    def _wait_for_turn(self) -> Generator[Any, None, None]:
+    def _wait_for_turn(self) -> Generator[Any]:
         queued_at = time.monotonic()
         while not self.has_turn:
             yield from self._scheduler.enqueue(self.flow, self.arrival, self._step_s)
@@ -298,7 +296,7 @@ async def pause() -> None:
         await asyncio.sleep(0)
 
 
-async def batches(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
+async def batches[T](rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
     """Yield the rows in small batches, with a `pause` between them."""
     for start in range(0, len(rows), BATCH_ROWS):
         if start:

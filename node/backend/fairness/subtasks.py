@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Coroutine
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from node.backend.fairness.scheduler import Work, scheduler
 
-T = TypeVar("T")
 
-
-def subtask(awaitable: Awaitable[T]) -> asyncio.Future[T]:
+def subtask[T](awaitable: Awaitable[T]) -> asyncio.Future[T]:
     """Like ``asyncio.ensure_future``, but the task takes turns as a part of the current request."""
     work = scheduler().current
     if work is None or not isinstance(awaitable, Coroutine):
@@ -21,7 +19,7 @@ def subtask(awaitable: Awaitable[T]) -> asyncio.Future[T]:
     return task
 
 
-async def _run(work: Work, awaitable: Awaitable[T]) -> T:
+async def _run[T](work: Work, awaitable: Awaitable[T]) -> T:
     return await work.run(awaitable)
 
 
@@ -29,6 +27,6 @@ if TYPE_CHECKING:
     gather = asyncio.gather  # for its overloads
 else:
 
-    def gather(*awaitables: Awaitable[T], return_exceptions: bool = False) -> asyncio.Future[list[T]]:
+    def gather[T](*awaitables: Awaitable[T], return_exceptions: bool = False) -> asyncio.Future[list[T]]:
         """Like ``asyncio.gather``, with a `subtask` for each coroutine."""
         return asyncio.gather(*map(subtask, awaitables), return_exceptions=return_exceptions)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
-from typing import Annotated, Any, ClassVar, Generic, TypeVar
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -18,8 +18,6 @@ from node.backend.interface import QUERY_TIMEOUT_S, Reads
 from node.errors import BadRequest
 from raftstate.acl import READ, WRITE
 
-A = TypeVar("A")
-Result = TypeVar("Result", covariant=True)
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 Params = Mapping[str, Any]
 
@@ -104,7 +102,7 @@ RPCS: dict[str, type[OperatorRpc[Any]]] = {}
 """The RPCs of all imported modules, by name."""
 
 
-class OperatorRpc(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
+class OperatorRpc[Result](msgspec.Struct, frozen=True, omit_defaults=True):
     """Base class of all operator RPCs. ``Result`` is the result type."""
 
     spec: ClassVar[Spec]
@@ -122,9 +120,6 @@ class OperatorRpc(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=Tr
     def spec_for(cls, params: Params) -> Spec:
         """Return the declaration for one call, whose parameters are not validated yet. Raises BadRequest."""
         return cls.spec
-
-
-V = TypeVar("V", bound=OperatorRpc[Any])
 
 
 def spec_of(name: str, params: Params) -> Spec:
@@ -146,7 +141,7 @@ def encode_rpc(request: OperatorRpc[Any]) -> dict[str, Any]:
     return params
 
 
-def decode_rpc(kind: type[V], params: Params) -> V:
+def decode_rpc[V: OperatorRpc[Any]](kind: type[V], params: Params) -> V:
     """Decode a received RPC. Raises BadRequest, which names the invalid field."""
     try:
         request: V = msgspec.convert(dict(params), kind)
@@ -155,7 +150,7 @@ def decode_rpc(kind: type[V], params: Params) -> V:
     return request
 
 
-async def call_operator(backend: Reads, request: OperatorRpc[A]) -> A:
+async def call_operator[A](backend: Reads, request: OperatorRpc[A]) -> A:
     """Run an operator RPC, on the leader if it requires that. Raises NodeError."""
     response: A = await backend.operator(request.spec.name, encode_rpc(request))
     return response

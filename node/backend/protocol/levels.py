@@ -41,7 +41,7 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
     """Return the feature level that a MessagePack-encoded command requires; see `required_level`."""
     try:
         return required_level(_commands().decode(command))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return NO_LEVEL  # the state machine reports the error
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -396,9 +396,6 @@ class ReportProbe(OperatorRpc[None], frozen=True):
     reply: bytes
 
 
-T = TypeVar("T")
-
-
 def read_report(data: Any) -> AgentTraffic:
     """Parse an agent's report. Raises BadRequest."""
     report = read(data, AgentTraffic)
@@ -415,7 +412,7 @@ def read_report(data: Any) -> AgentTraffic:
     )
 
 
-def read(data: Any, kind: type[T]) -> T:
+def read[T](data: Any, kind: type[T]) -> T:
     """Decode an RPC parameter from MessagePack. Raises BadRequest."""
     try:
         return msgspec.msgpack.decode(data, type=kind)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -35,9 +34,6 @@ class Lane(Enum):
     """All others."""
 
 
-T = TypeVar("T")
-
-
 class Ticket(msgspec.Struct, eq=False):
     """A handshake that was started at `at`."""
 
@@ -46,7 +42,7 @@ class Ticket(msgspec.Struct, eq=False):
     """Whether it counts as in progress."""
 
 
-class HandshakeQueue(Generic[T]):
+class HandshakeQueue[T]:
     """Connections (`T`) that are waiting for their handshake, and the handshakes in progress."""
 
     def __init__(self, *, waiting_max: int) -> None:

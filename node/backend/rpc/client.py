@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -59,8 +59,6 @@ OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 UPLOAD_CHUNK_BYTES = 256 * 1024
 UPLOAD_SILENCE_S = 6.0
 """How long a healthy peer may be silent during an upload, of which it acknowledges only every 32 KiB."""
-
-C = TypeVar("C", bound=FrameConnection)
 
 
 class _TimeLimit(msgspec.Struct, gc=False):
@@ -332,7 +330,7 @@ class Handshake(NamedTuple):
     transport: Any
     early: EarlyData
 
-    def attach(self, connection: C) -> C:
+    def attach[C: FrameConnection](self, connection: C) -> C:
         """Make ``connection`` the protocol, and return it."""
         self.early.hand_over(self.transport, connection)
         return connection

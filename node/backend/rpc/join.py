@@ -13,7 +13,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -41,7 +41,6 @@ from raftstate.model.levels import LEVEL
 from raftstate.model.values.address import host_port, parse_address, split_host_port
 
 Address = tuple[str, int]
-T = TypeVar("T")
 
 TIMEOUT_S = 10.0
 NONCE_BYTES = 32
@@ -221,7 +220,7 @@ async def verify_token(addresses: Sequence[Address], token: JoinToken, connect_t
     await _first_success(addresses, ask_each_ip)
 
 
-async def _first_success(addresses: Sequence[Address], attempt: Callable[[Address], Awaitable[T]]) -> T:
+async def _first_success[T](addresses: Sequence[Address], attempt: Callable[[Address], Awaitable[T]]) -> T:
     errors: list[NodeError] = []
     for address in addresses:
         try:

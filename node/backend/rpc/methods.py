@@ -152,7 +152,7 @@ Feeding = Callable[["Call", Feed], bool]
 Immediate = Callable[["Call"], bytes]
 """Responds without waiting."""
 Unary = Callable[[Call], Awaitable[bytes]]
-Streaming = Callable[[Call], AsyncGenerator[bytes, None]]
+Streaming = Callable[[Call], AsyncGenerator[bytes]]
 
 
 class Methods:

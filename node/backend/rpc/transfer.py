@@ -37,7 +37,7 @@ class Outgoing:
             raise
 
 
-async def download(connection: ClientConnection, method: str, body: bytes) -> AsyncGenerator[bytes, None]:
+async def download(connection: ClientConnection, method: str, body: bytes) -> AsyncGenerator[bytes]:
     """Like `ClientConnection.stream` with flow control, but raise Unreachable if the peer stalls."""
     with _watching(connection):
         async with aclosing(cast(Any, connection.stream(method, body, windowed=True))) as chunks:

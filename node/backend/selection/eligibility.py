@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import TypeVar
 
 from node.backend.protocol.old_releases import last_ran_old_release
 from raftstate.model.rows.catalog import (
@@ -30,7 +29,6 @@ from raftstate.model.rows.migration import CONSUL_HEALTH, LICTOR_HEALTH
 
 _AGENT_CHECK_IDS = frozenset((SERF_HEALTH, CONSUL_HEALTH, LICTOR_HEALTH))
 _SIDECAR_CHECK_NAMES = frozenset((STREAM_CHECK, SIDECAR_CHECK, LISTENING_CHECK))
-T = TypeVar("T")
 
 
 class Eligibility(IntEnum):
@@ -63,7 +61,7 @@ def eligibility(row: InstanceHealth, *, only_passing: bool = False, uses_failing
     return Eligibility.NEVER
 
 
-def most_eligible(rated: Iterable[tuple[T, Eligibility]]) -> list[T]:
+def most_eligible[T](rated: Iterable[tuple[T, Eligibility]]) -> list[T]:
     """Return the healthy items, or else the last resorts."""
     pairs = [(item, rating) for item, rating in rated if rating is not Eligibility.NEVER]
     best = max((rating for _, rating in pairs), default=None)

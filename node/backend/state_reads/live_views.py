@@ -11,14 +11,14 @@ import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from node.backend.acl.tokens import using_token
 from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, ViewEvent, backend_of
-from node.backend.protocol.declarations import A, OperatorRpc, call_operator
+from node.backend.protocol.declarations import OperatorRpc, call_operator
 from node.backend.state_reads.observable import Observable
 from node.backend.state_reads.views import Rows, canonical, merge
 from node.errors import NodeError, NoPath
@@ -38,7 +38,6 @@ REMOTE_WAIT_S = 1.0
 """How long a view of a linked cluster may delay its readers. After that it is empty until its rows arrive."""
 OUTDATED_AFTER_S = 10.0
 """After this long without a leader, which is longer than an election takes, a health status may be stale."""
-T = TypeVar("T")
 
 
 class View(Observable):
@@ -102,15 +101,15 @@ class View(Observable):
         incarnation = self.incarnation
         await self.until(lambda: self.rows_index != min_index or self.incarnation != incarnation, timeout_s)
 
-    def typed(self, kind: type[T]) -> tuple[T, ...]:
+    def typed[T](self, kind: type[T]) -> tuple[T, ...]:
         """Return the rows as model values in the query's order, converted once for each change."""
         return self.memo(("typed", kind), lambda: tuple(self.by_key(kind).values()))
 
-    def by_key(self, kind: type[T]) -> dict[str, T]:
+    def by_key[T](self, kind: type[T]) -> dict[str, T]:
         """Return the rows as model values, by key."""
         return self.mapped(("by key", kind), lambda key, row: _typed(row, kind))
 
-    def mapped(self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
+    def mapped[T](self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
         """Return ``compute(key, row)`` for each row, by key in the query's order.
 
         The results are kept under ``name``: ``compute`` is called only for rows that have changed.
@@ -129,7 +128,7 @@ class View(Observable):
         self._stale[name] = set()
         return cast("dict[str, T]", results)
 
-    async def mapped_in_turns(self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
+    async def mapped_in_turns[T](self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
         """Like `mapped`, with pauses. Concurrent callers share the work. Do not keep the result across a wait."""
         if name not in self._stale:
             self._mapped[name] = dict.fromkeys(self.rows)
@@ -143,7 +142,7 @@ class View(Observable):
                     stale.remove(key)
         return self.mapped(name, compute)
 
-    def memo(self, key: Any, compute: Callable[[], T]) -> T:
+    def memo[T](self, key: Any, compute: Callable[[], T]) -> T:
         """Return the result of ``compute``, computed once for each change of the view."""
         cached = self._memos.get(key)
         if cached is None or cached[0] != self._revision:
@@ -203,7 +202,7 @@ class View(Observable):
             self.notify()
 
 
-def _typed(row: Any, kind: type[T]) -> T:
+def _typed[T](row: Any, kind: type[T]) -> T:
     return row if type(row) is kind else msgspec.convert(row, kind, from_attributes=False)
 
 
@@ -221,7 +220,7 @@ class Views:
     def __len__(self) -> int:
         return len(self._views)
 
-    async def call_operator(self, rpc: OperatorRpc[A]) -> A:
+    async def call_operator[A](self, rpc: OperatorRpc[A]) -> A:
         """Make an RPC to the servers, for data that no view has. Raises the errors of :mod:`node.errors`."""
         return await call_operator(self._backend, rpc)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from node.backend.interface import QUERY_TIMEOUT_S
 
@@ -15,8 +14,6 @@ CUT_OFF_READ_S = 2.0
 """How long a blocking query on such a node tries to reach a leader, before it fails."""
 _READ_TO_WAIT_S = 1.0
 """More than the time between a blocking query's read and the start of its wait."""
-
-T = TypeVar("T")
 
 
 class LocalWaits:
@@ -29,7 +26,7 @@ class LocalWaits:
         self._leader_read_at = -math.inf
         self._ended_at = -math.inf
 
-    async def run(self, wait: Awaitable[T]) -> T | None:
+    async def run[T](self, wait: Awaitable[T]) -> T | None:
         """Return the result of ``wait``, or None after `end_all`."""
         limit = asyncio.timeout(None)
         try:

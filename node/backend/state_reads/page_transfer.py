@@ -19,7 +19,7 @@ from raftstate.model.wire import to_msgpack
 PAGES_PER_ITEM_MAX = 1024
 
 
-async def encode_pages(version: Version, known: Collection[bytes]) -> AsyncGenerator[bytes, None]:
+async def encode_pages(version: Version, known: Collection[bytes]) -> AsyncGenerator[bytes]:
     """Yield the items of the stream; at least one."""
     pages: list[tuple[bytes, bytes]] = []
     size = 0

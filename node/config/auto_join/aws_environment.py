@@ -140,7 +140,7 @@ def _section(path: str | Path, name: str) -> dict[str, str]:
     parser = configparser.RawConfigParser(strict=False, inline_comment_prefixes=("#", ";"))
     try:
         parser.read(path, encoding="utf-8")
-    except (configparser.Error, UnicodeDecodeError):
+    except configparser.Error, UnicodeDecodeError:
         raise AutoJoinError(f"{path} is not a valid INI file") from None  # the parser's message quotes the line
     return dict(parser[name]) if name in parser else {}
 

@@ -8,7 +8,7 @@ import random
 import urllib.parse
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from xml.etree.ElementTree import Element, ParseError, fromstring
 
 import msgspec
@@ -24,8 +24,6 @@ from proxy.http_client.errors import (
 from proxy.http_client.policy import Policy
 from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
 from raftstate.model.values.address import without_password
-
-T = TypeVar("T")
 
 TIMEOUT_S = 20.0
 METADATA_TIMEOUT_S = 3.0
@@ -128,13 +126,13 @@ class _Token(msgspec.Struct):
     access_token: str
 
 
-def decode(data: bytes, kind: type[T], what: str) -> T:
+def decode[T](data: bytes, kind: type[T], what: str) -> T:
     """Decode JSON. Raises AutoJoinError, which does not quote the data."""
     try:
         return msgspec.json.decode(data, type=kind)
     except msgspec.ValidationError as error:
         raise AutoJoinError(f"{what} has an unexpected format: {error}") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise AutoJoinError(f"{what} is not valid JSON") from None
 
 
@@ -144,7 +142,7 @@ def decode_xml(data: bytes, what: str) -> Element:
         text = data.decode()
         if "<!DOCTYPE" not in text:
             return fromstring(text)  # noqa: S314 - without a DTD, there are no entities to expand
-    except (ParseError, ValueError):
+    except ParseError, ValueError:
         pass
     raise AutoJoinError(f"{what} is not valid XML")
 
@@ -192,6 +190,6 @@ def _error_detail(data: bytes) -> str:
             fields = [
                 error.get(key) for key in ("__type", "code", "error", "message", "Message", "error_description")
             ]
-    except (AutoJoinError, ValueError, AttributeError, RecursionError):
+    except AutoJoinError, ValueError, AttributeError, RecursionError:
         return ""
     return ": ".join(field for field in fields if field and isinstance(field, str))

@@ -145,7 +145,7 @@ def _grant(client: CloudClient, file: _CredentialsFile, path: str) -> dict[str, 
     }
     try:
         assertion = jwt.encode(claims, file.private_key, "RS256", {"kid": file.private_key_id})
-    except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
+    except jwt.PyJWTError, ValueError, TypeError, AttributeError:
         raise AutoJoinError(f"private_key in {path} is not an RSA private key: download the key again") from None
     return {"grant_type": "urn:ietf:params:oauth:grant-type:jwt-bearer", "assertion": client.secret(assertion)}
 

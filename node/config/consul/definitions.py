@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -13,8 +13,6 @@ from node.config.definitions.files import catalog_errors, duplicate_warnings, fr
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.config.input.consul_json import BadJson, convert
 from raftstate.model.values.input_warnings import WarningsTo, warn
-
-T = TypeVar("T", ServiceDefinition, CheckDefinition)
 
 
 class ConfiguredService(msgspec.Struct, frozen=True):
@@ -62,7 +60,9 @@ def replacement_warnings(services: Iterable[ConfiguredService], checks: Iterable
     yield from duplicate_warnings((f"check {check.check_id()!r}", check) for check in checks)
 
 
-def _definitions(parsed: ParsedConfig, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:
+def _definitions[T: (ServiceDefinition, CheckDefinition)](
+    parsed: ParsedConfig, kind: type[T], *keys: str
+) -> Iterator[tuple[str, T, str]]:
     """Yield (name for error messages, definition, token)."""
     for row in parsed.rows(*keys):
         if not isinstance(row, Mapping):

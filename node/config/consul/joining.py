@@ -132,7 +132,7 @@ def _is_key(text: str) -> bool:
     """Whether a string is a valid ``encrypt`` key."""
     try:
         return len(base64.b64decode(text, validate=True)) in KEY_BYTES
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return False
 
 

@@ -13,6 +13,6 @@ def read_primary_key(data_dir: Path) -> str:
         match json.loads((data_dir / "serf" / "local.keyring").read_bytes()):
             case [str(key), *_] if len(base64.b64decode(key, validate=True)) in (16, 24, 32):
                 return key
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return ""
     return ""

@@ -160,7 +160,7 @@ def _apply_step(addresses: _Addresses, words: list[str]) -> _Addresses:
                 return [item for item in addresses if item in keys.values()]
             case ["include" | "exclude" as action, by, pattern] if selector := _SELECTORS.get(by.lower()):
                 return [item for item in addresses if selector(item, pattern) == (action == "include")]
-    except (ValueError, re.error, KeyError):
+    except ValueError, re.error, KeyError:
         raise BadTemplate(f"cannot parse {' '.join(words)!r} in the template") from None
     raise _not_supported(words)
 

@@ -67,7 +67,7 @@ def port_number(text: str) -> int:
     else:
         try:
             number = socket.getservbyname(text)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             number = 0
     if not 0 < number < 65536:
         raise ValueError(f"{text[:80]!r} is not a port")

@@ -22,7 +22,7 @@ import types
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -97,7 +97,6 @@ declare the field."""
 
 _CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_ADDRESS: clean_tagged_address}
 
-T = TypeVar("T")
 _EMPTY: tuple[object, ...] = (None, "", [])
 _MAX_DEPTH = 32
 _PROBLEMS_MAX = 10
@@ -112,7 +111,7 @@ class BadJson(ValueError):
         self.problem = problem
 
 
-def loads(
+def loads[T](
     data: bytes, kind: type[T], *, optional: bool = False, check_length: Callable[[int], None] | None = None
 ) -> T:
     """Decode a JSON text into ``kind`` (a struct, or a container of structs). Raises :class:`BadJson`.
@@ -138,7 +137,7 @@ def loads(
     return convert(value, kind, may_need_strip=may_need_strip)
 
 
-def convert(value: Any, kind: type[T], *, may_need_strip: bool = True) -> T:
+def convert[T](value: Any, kind: type[T], *, may_need_strip: bool = True) -> T:
     """Convert decoded JSON to ``kind``. Raises :class:`BadJson`.
 
     ``may_need_strip``: whether a string may have leading or trailing whitespace, which is stripped from names.
@@ -146,7 +145,7 @@ def convert(value: Any, kind: type[T], *, may_need_strip: bool = True) -> T:
     if not may_need_strip and _exact_for(cast(Any, kind))(value):
         try:
             return msgspec.convert(value, kind)
-        except (msgspec.ValidationError, ValueError, RecursionError):
+        except msgspec.ValidationError, ValueError, RecursionError:
             pass  # perhaps a null for "not set": it is dropped or rejected by name below
     problems: list[str] = []
     try:

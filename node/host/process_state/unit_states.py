@@ -80,7 +80,7 @@ class UnitState:
         try:
             variables = self._variables()
             return [part for word in command[1].split() for part in _expand(word, variables)] if command else []
-        except (PermissionError, IsADirectoryError, ValueError):
+        except PermissionError, IsADirectoryError, ValueError:
             return []
 
     def _variables(self) -> dict[str, str]:
@@ -117,7 +117,7 @@ def read_units(names: Iterable[str]) -> dict[str, UnitState]:
     command = ["systemctl", "show", "--all", f"--property={_PROPERTIES}", "--", *patterns, *units]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=TIMEOUT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return {}
     states = map(UnitState, done.stdout.split("\n\n"))
     return {

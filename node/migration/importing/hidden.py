@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import cached_property
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -30,9 +30,6 @@ _PROBES = {
     QUERY: (QUERY, PROBE_NAME),
     NODE: (NODE, PROBE_NAME),
 }
-
-
-T = TypeVar("T")
 
 
 class Presence(Enum):
@@ -112,7 +109,7 @@ class Visibility:
         policies = [policy["ID"] for policy in token.get("Policies") or ()]
         return _OwnToken(response.status, policies == [MANAGEMENT_ID] and not token.get("Roles"))
 
-    def _read(self, read: Read[T], has_it: Callable[[T], object]) -> Presence:
+    def _read[T](self, read: Read[T], has_it: Callable[[T], object]) -> Presence:
         response = read.send(accepted=(_DENIED, *_NOT_FOUND))
         if response.status == _DENIED:
             return Presence.HIDDEN

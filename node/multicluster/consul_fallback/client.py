@@ -9,7 +9,7 @@ import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -36,7 +36,6 @@ from raftstate.model.rows.catalog import InstanceHealth, Node
 from raftstate.model.wire import Wire
 
 log = logging.getLogger("lictor.federation")
-T = TypeVar("T")
 
 CONNECT_TIMEOUT_S = 2.0
 LOOKUP_TIMEOUT_S = 3.0
@@ -182,7 +181,7 @@ class ConsulFallback:
         """Run one of the datacenter's prepared queries; return None if there is no such query. Raises NodeError."""
         return await self._get(datacenter, f"/v1/query/{quote(name, safe='')}/execute", token, ExecutedQuery, "stale")
 
-    async def _get(
+    async def _get[T](
         self, datacenter: str, path: str, token: str, kind: type[T], mode: ReadMode = "default"
     ) -> T | None:
         query = ({"dc": datacenter} if datacenter else {}) | ({} if mode == "default" else {mode: ""})

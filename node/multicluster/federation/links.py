@@ -317,7 +317,7 @@ class Links:
             try:
                 async with self._updating:
                     view = self.membership()
-            except (NodeError, RaftError):
+            except NodeError, RaftError:
                 continue
             rows = self._local.rows()
             for key, link in self._outgoing.items():

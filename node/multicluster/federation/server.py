@@ -142,7 +142,7 @@ class Federation:
     async def _relay_call(self, call: Call) -> bytes:
         return await self._relay.call(call)
 
-    async def _relay_stream(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def _relay_stream(self, call: Call) -> AsyncGenerator[bytes]:
         async with aclosing(self._relay.stream(call)) as items:
             async for item in items:
                 yield item

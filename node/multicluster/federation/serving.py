@@ -99,7 +99,7 @@ class RemoteCalls:
                 return replace(restore, token=restore.token or "", caller=request.caller)
         raise _unknown_method(request)
 
-    async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def stream(self, call: Call) -> AsyncGenerator[bytes]:
         """Stream a watch or a snapshot."""
         request = self._unwrap(call)
         if request.method == WATCH:
@@ -114,7 +114,7 @@ class RemoteCalls:
             async for item in items:
                 yield item
 
-    async def _watch(self, call: Call, request: QueryRequest, guest: Principal | None) -> AsyncGenerator[bytes, None]:
+    async def _watch(self, call: Call, request: QueryRequest, guest: Principal | None) -> AsyncGenerator[bytes]:
         """Yield a query's result, and again whenever the result, the token's permissions or KnownLeader changes."""
         backend = self._local.backend
         token = request.token or ""

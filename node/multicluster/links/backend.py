@@ -199,7 +199,7 @@ class RemoteBackend:
                     raise self._unknown_outcome(error) from None
                 no_path = NoPath.unreachable if was_sent else NoPath.without_servers
                 raise no_path(self.datacenter, str(error)) from None
-            except (BadRequest, Refused):
+            except BadRequest, Refused:
                 raise
             except NodeError as error:
                 if write and maybe_received:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from node.backend.protocol.wire import decode
 from node.backend.rpc.client import ClientConnection
@@ -24,10 +24,7 @@ class _Reply(Protocol):
     def known_leader(self) -> bool: ...
 
 
-R = TypeVar("R", bound=_Reply)
-
-
-class Heartbeats(Generic[R]):
+class Heartbeats[R: _Reply]:
     """Calls ``method`` to learn whether a server responds, how far away it is, and whether it has a leader."""
 
     def __init__(self, connection: ClientConnection, method: str, reply_type: type[R]) -> None:

@@ -54,7 +54,7 @@ class Relay:
                     raise
                 raise NoPath(f"No path to datacenter {datacenter!r}: {error}") from None
 
-    async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def stream(self, call: Call) -> AsyncGenerator[bytes]:
         """Relay a watch or a snapshot."""
         request = decode(call.body, RemoteRequest)
         if request.method == WATCH:

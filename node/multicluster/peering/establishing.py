@@ -219,7 +219,7 @@ def _verifying_context(peer: PeerDescription) -> ssl.SSLContext:
     context.set_alpn_protocols([ALPN_JOIN])
     try:
         context.load_verify_locations(cadata=peer.node_ca)
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         raise PkiError("the node CA is not a valid PEM certificate") from None
     return context
 

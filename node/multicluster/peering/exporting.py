@@ -48,7 +48,7 @@ class Exports:
         request = decode(call.body, PeerRequest)
         return encode(await self._read(self._params(request), wire.read_mode(request.mode)))
 
-    async def watch(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def watch(self, call: Call) -> AsyncGenerator[bytes]:
         """Yield a query's result, and again whenever its value or KnownLeader changes.
 
         A change that the peer cannot see sends nothing, so that it does not learn when other services change.

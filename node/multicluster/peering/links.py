@@ -235,7 +235,7 @@ class PeerLinks:
         connection, body = self._relayed(call)
         return await connection.call(QUERY, body, min(call.remaining_s(), QUERY_TIMEOUT_S))
 
-    async def _relay_watch(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def _relay_watch(self, call: Call) -> AsyncGenerator[bytes]:
         connection, body = self._relayed(call)
         async with aclosing(cast(Any, connection.stream(WATCH, body))) as items:
             async for item in items:
@@ -314,5 +314,5 @@ async def _ask_for_reports(
             return connection, decode(
                 await connection.call(REPORTS, ALL_LINKS, REPORT_TIMEOUT_S), dict[str, LinkReport]
             )
-    except (NodeError, TimeoutError):
+    except NodeError, TimeoutError:
         return None

@@ -97,7 +97,7 @@ class WriteForwarder:
             raise _unavailable(primary, str(error)) from None
         try:
             return decode(await connection.call(WRITE, encode(request), timeout_s), WriteReply)
-        except (Refused, BadRequest):
+        except Refused, BadRequest:
             raise
         except (NoLeader, Busy) as error:
             raise _unavailable(primary, str(error)) from None

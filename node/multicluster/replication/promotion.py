@@ -289,7 +289,7 @@ async def _ask_primary(name: str, send: Callable[[float], Awaitable[Primary]]) -
     while (remaining_s := deadline - loop.time()) > 0:
         try:
             return await send(remaining_s)
-        except (Unreachable, Stopped, TimedOut):
+        except Unreachable, Stopped, TimedOut:
             pass  # another of its servers may respond
         except NoPath as error:
             down_until = down_until or loop.time() + LINK_DOWN_S

@@ -220,7 +220,7 @@ class Replication:
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 return await call_operator(self.local.backend, rpcs.GetLeaderReplicationStatus())
-        except (NodeError, TimeoutError):
+        except NodeError, TimeoutError:
             status = self.status()
             leader = self.local.backend.replica.leader
             status["State"] = rpcs.FAILING

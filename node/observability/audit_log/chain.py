@@ -45,7 +45,7 @@ def parse(line: bytes) -> Record | None:
     """Return a line's record; None if it is not one."""
     try:
         return _decoder.decode(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -75,7 +75,7 @@ class View(msgspec.Struct, frozen=True):
     size: int
     position: Position
 
-    def files(self, *, oldest_first: bool = False) -> Generator[tuple[str, BinaryIO, int], None, None]:
+    def files(self, *, oldest_first: bool = False) -> Generator[tuple[str, BinaryIO, int]]:
         """Yield each file's name, content and size. The caller must not keep the content."""
         active = [] if self.active is None else [(self.active.name, self.active, self.size)]
         yield from () if oldest_first else active

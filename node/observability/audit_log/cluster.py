@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,7 +17,6 @@ from node.observability.audit_log.search import merge
 from node.observability.audit_log.service import AuditLog
 from node.observability.audit_log.verification import BUCKET_SIZE, PROBLEMS_MAX, describe, differing
 
-T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
 BUCKETS_PER_SCAN = 64
 
@@ -38,7 +37,7 @@ class ClusterAuditLog:
         self._other_servers = other_servers
         self._names = names
 
-    async def _ask_all(
+    async def _ask_all[T](
         self,
         own: Awaitable[T],
         rpc: OperatorRpc[Any],

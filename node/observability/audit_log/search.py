@@ -72,7 +72,7 @@ def search(view: View, query: ListAuditLog) -> Listing:
     return Listing(records)
 
 
-def _blocks(view: View) -> Generator[bytes, None, None]:
+def _blocks(view: View) -> Generator[bytes]:
     with closing(view.files()) as files:
         for _, file, size in files:
             block = b""

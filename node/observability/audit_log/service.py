@@ -7,7 +7,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from node.backend.protocol.audit_log_rpcs import (
     RESTORE,
@@ -44,7 +44,6 @@ log = logging.getLogger("lictor.audit_log")
 KEY_BYTES = 32
 RETRY_S = 0.25
 CHECK_S = 2.0
-T = TypeVar("T")
 
 
 class AuditLog:
@@ -127,7 +126,9 @@ class AuditLog:
         scan = Scan(self.status(), writes.records, events.records, *indexes, writes.gaps, problems, events.gaps)
         return Digests(scan, [(key, digest.digest()[:16]) for key, digest in writes.digests.items()])
 
-    async def _read(self, writer: Writer, thread: WorkerThread, read: Callable[[View, Any], T], argument: Any) -> T:
+    async def _read[T](
+        self, writer: Writer, thread: WorkerThread, read: Callable[[View, Any], T], argument: Any
+    ) -> T:
         try:
             view = await asyncio.wait_for(writer.view(), STALLED_S)
             return await asyncio.shield(thread.run(read, view, argument))  # it must run, to close the view

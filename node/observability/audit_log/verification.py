@@ -83,7 +83,7 @@ def _problem(record: Record | None, number: int, head: str) -> str:
     return ""
 
 
-def _lines(view: View) -> Generator[tuple[str, int, bytes], None, None]:
+def _lines(view: View) -> Generator[tuple[str, int, bytes]]:
     """Yield the file name, number and content of each line of the current chain, the oldest first."""
     names = []
     with closing(view.files()) as files:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Stage(Generic[T]):
+class Stage[T]:
     """A list that is computed once: item by item, or at once when it is needed. None ends a step without an item."""
 
     def __init__(self, pending: Iterator[T | None]) -> None:

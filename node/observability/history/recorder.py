@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -45,7 +45,6 @@ SAVE_S = 5.0
 STOP_S = 5.0
 WARNING_INTERVAL_S = 60.0
 _UNWRITTEN = "the history could not be written"
-T = TypeVar("T")
 
 
 class DiskFull(NodeError):
@@ -143,7 +142,7 @@ class Recorder:
         with suppress(TimeoutError, NodeError):
             await asyncio.wait_for(self.use(Archive.save), STOP_S)
 
-    async def use(self, function: Callable[[Archive], T]) -> T:
+    async def use[T](self, function: Callable[[Archive], T]) -> T:
         """Store what is queued, then call a function in the archive's thread. Raises NodeError."""
         result = await self._queue.flush(self._writer.run, self._reached(), self._ring.to_bytes(), function)
         if isinstance(result, NodeError):
@@ -167,7 +166,7 @@ class _Writer:
         self._clock = ExpiryClock()
         self.error = ""
 
-    def run(self, items: list[_Item], end: _Reached, keys: bytes, then: Callable[[Archive], T]) -> T | NodeError:
+    def run[T](self, items: list[_Item], end: _Reached, keys: bytes, then: Callable[[Archive], T]) -> T | NodeError:
         """Store items, and call a function. After a failure, everything since the last save becomes a gap."""
         self._ring.keys = KeyRing(keys).keys
         try:

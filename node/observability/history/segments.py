@@ -65,7 +65,7 @@ class SegmentFiles:
                 sealed_at = nonce_at + _NONCE_BYTES
                 end = sealed_at + int.from_bytes(data[end:nonce_at])
                 records += _frames.decode(self._cipher.decrypt(data[nonce_at:sealed_at], data[sealed_at:end], None))
-        except (FileNotFoundError, InvalidTag, ValueError):
+        except FileNotFoundError, InvalidTag, ValueError:
             raise SegmentDamaged(f"{self._path(segment)} is missing or damaged") from None
         return records
 

@@ -55,7 +55,7 @@ async def lost_quorum(backend: Backend) -> str:
         return str(error).removeprefix("No cluster leader: ")
     except NoPath:
         raise  # nothing is known about the leader of an unreachable datacenter
-    except (NodeError, TimeoutError):
+    except NodeError, TimeoutError:
         return NO_SERVER
     return ""
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from node.config.input.scalars import whole_number
 
@@ -21,8 +20,6 @@ SERVICE_ANNOTATION = "lictor-service"
 MANAGED_BY = "app.kubernetes.io/managed-by"
 SYNC = "lictor-sync"
 
-T = TypeVar("T")
-
 
 class Invalid(ValueError):
     """An object cannot be injected or synced. The message says why."""
@@ -35,13 +32,13 @@ class Annotations:
         self._values = {key.removeprefix(PREFIX): text for key, text in annotations.items() if key.startswith(PREFIX)}
         self._read: set[str] = set()
 
-    def get(self, name: str, parse: Callable[[str], T], default: T) -> T:
+    def get[T](self, name: str, parse: Callable[[str], T], default: T) -> T:
         """Return a parsed value. ``parse`` raises ValueError with what it expects, and this method raises Invalid."""
         self._read.add(name)
         text = self._values.get(name, "").strip()
         return _parsed(name, text, parse) if text else default
 
-    def items(self, name: str, parse: Callable[[str], T]) -> tuple[T, ...]:
+    def items[T](self, name: str, parse: Callable[[str], T]) -> tuple[T, ...]:
         """Return the items of a comma-separated list, in which ``\\,`` is a comma. Raises Invalid."""
         texts = (text.strip().replace("\\,", ",") for text in re.split(r"(?<!\\),", self.get(name, str, "")))
         return tuple(_parsed(name, text, parse) for text in texts if text)
@@ -60,7 +57,7 @@ class Annotations:
         return sorted(PREFIX + name for name in self._values.keys() - self._read)
 
 
-def _parsed(name: str, text: str, parse: Callable[[str], T]) -> T:
+def _parsed[T](name: str, text: str, parse: Callable[[str], T]) -> T:
     try:
         return parse(text)
     except ValueError as error:

@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 from yarl import URL
@@ -44,8 +43,6 @@ RESPONSE_BYTES_MAX = PAGE_SIZE * 3 * 1024 * 1024
 NOT_FOUND = 404
 CONFLICT = 409
 GONE = 410
-T = TypeVar("T")
-K = TypeVar("K", bound=Object)
 
 
 class KubernetesError(IntegrationError):
@@ -76,7 +73,7 @@ class _Status(Fields, frozen=True):
     message: str = ""
 
 
-def _decode(data: bytes | msgspec.Raw, kind: type[T]) -> T:
+def _decode[T](data: bytes | msgspec.Raw, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (ValueError, RecursionError) as error:
@@ -120,12 +117,14 @@ class Kubernetes:
         except (RequestFailed, OSError) as error:
             raise KubernetesError(f"cannot reach the Kubernetes API server: {error}") from None
 
-    async def request(self, method: str, path: str, kind: type[T], body: object = None, **params: str) -> T:
+    async def request[T](self, method: str, path: str, kind: type[T], body: object = None, **params: str) -> T:
         """Send one request, and decode its response. The body of a PATCH is a JSON merge patch."""
         async with self._exchange(method, path, params, body) as response:
             return _decode(await read_body(response, self._policy), kind)
 
-    async def list_all(self, path: str, kind: type[K], selectors: Mapping[str, str]) -> tuple[list[K], str]:
+    async def list_all[K: Object](
+        self, path: str, kind: type[K], selectors: Mapping[str, str]
+    ) -> tuple[list[K], str]:
         """Return a whole collection, as of this call or later, and its resource version."""
         items: list[K] = []
         params = {**selectors, "limit": str(PAGE_SIZE)}
@@ -136,9 +135,9 @@ class Kubernetes:
                 return items, page.metadata.resource_version
             params["continue"] = page.metadata.next_page
 
-    async def watch(
+    async def watch[K: Object](
         self, path: str, kind: type[K], selectors: Mapping[str, str], version: str
-    ) -> AsyncGenerator[tuple[str, K | Object], None]:
+    ) -> AsyncGenerator[tuple[str, K | Object]]:
         """Yield the type and object of each event after ``version``, until the server ends the watch."""
         params = {
             "watch": "1",
@@ -167,7 +166,7 @@ async def in_cluster() -> AsyncIterator[Kubernetes]:
         yield Kubernetes(http, URL(f"https://{address}"), tls, ACCOUNT / "token")
 
 
-class Mirror(Generic[K]):
+class Mirror[K: Object]:
     """A copy of a collection. ``on_change`` gets each object's old and new state, of which one may be None."""
 
     def __init__(

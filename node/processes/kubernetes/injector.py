@@ -78,7 +78,7 @@ async def _namespace_labels(kubernetes: Kubernetes, name: str) -> Mapping[str, s
     try:
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             namespace = await kubernetes.request("GET", f"/api/v1/namespaces/{quote(name, safe='')}", Object)
-    except (KubernetesError, TimeoutError):
+    except KubernetesError, TimeoutError:
         return {}
     return namespace.metadata.labels
 
@@ -88,7 +88,7 @@ async def _handle(kubernetes: Kubernetes, injection: Injection, request: web.Req
         review = msgspec.json.decode(await request.read())
         labels = await _namespace_labels(kubernetes, review["request"]["namespace"])
         response = admit(review, injection, labels)
-    except (LookupError, TypeError, AttributeError, ValueError, RecursionError):
+    except LookupError, TypeError, AttributeError, ValueError, RecursionError:
         raise web.HTTPBadRequest(text="expected an AdmissionReview of a pod") from None
     return web.Response(body=msgspec.json.encode(response), content_type="application/json")
 
@@ -111,7 +111,7 @@ def _new_certificate(host: str) -> dict[str, bytes]:
 def _is_usable(data: dict[str, bytes]) -> bool:
     try:
         expires = x509.load_pem_x509_certificate(data["tls.crt"]).not_valid_after_utc
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return False
     return "tls.key" in data and utc_now() < expires - RENEW_BEFORE
 

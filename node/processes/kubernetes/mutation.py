@@ -103,7 +103,7 @@ def _adopt_later_containers(spec: Json, containers: Sequence[Json], secret: str)
     variables = [variable for item in own for variable in item.get("env", ()) if variable["name"] == pods.VARIABLE]
     try:
         settings = msgspec.json.decode(variables[0]["value"], type=PodSettings)
-    except (LookupError, ValueError, RecursionError):
+    except LookupError, ValueError, RecursionError:
         return []  # the pod's author has written this sidecar
     _require_free_ports(others, (*pods.RESERVED_PORTS, settings.metrics_port))
     apps = [item for item in spec["containers"] if item not in own]

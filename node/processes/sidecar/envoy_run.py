@@ -216,7 +216,7 @@ class EnvoyRun:
         try:
             async with admin.request(method, f"http://{address}/{path}") as response:
                 return await response.text()
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return ""
 
     async def _drain(self, admin: aiohttp.ClientSession, exited: asyncio.Future[int]) -> None:

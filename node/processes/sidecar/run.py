@@ -257,9 +257,7 @@ class Runner:
         self.sidecar.app_ended()
         self.stopping.set()
 
-    async def _updates_during_takeover(
-        self, updates: AsyncGenerator[SidecarUpdate, None]
-    ) -> AsyncGenerator[SidecarUpdate, None]:
+    async def _updates_during_takeover(self, updates: AsyncGenerator[SidecarUpdate]) -> AsyncGenerator[SidecarUpdate]:
         """Yield updates during a hot restart, and abort the takeover if this process cannot serve with them."""
         timeout_error = (
             f"the agent has no complete configuration after {CONFIGURATION_TIMEOUT_S:g} s; can it reach a server?"
@@ -276,8 +274,8 @@ class Runner:
             timer.cancel()
 
     async def _updates_until_deregistered(
-        self, updates: AsyncGenerator[SidecarUpdate, None]
-    ) -> AsyncGenerator[SidecarUpdate, None]:
+        self, updates: AsyncGenerator[SidecarUpdate]
+    ) -> AsyncGenerator[SidecarUpdate]:
         """Yield updates, and stop before the stream can register the sidecar again."""
         async with aclosing(updates):
             async for update in updates:

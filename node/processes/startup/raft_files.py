@@ -24,7 +24,7 @@ class RaftFiles:
         """Return what has been lost; empty if nothing has, or that cannot be told. Blocks on disk I/O."""
         try:
             is_intact = self._has_journal() and self._has_snapshots()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             is_intact = False
         except OSError:
             return ""

@@ -91,7 +91,7 @@ class ServerProbes:
         config = self._config
         try:
             context = probe_context(TlsFiles(config.tls_dir), certified_name(self._node.data_dir) or self._node.name)
-        except (NodeError, OSError):
+        except NodeError, OSError:
             return ()
         probes = (probe_server(name, address, context, config.datacenter) for name, address in addresses.items())
         servers = sorted(await asyncio.gather(*probes), key=lambda server: server.node)

@@ -181,7 +181,7 @@ def verified_public_key(csr: x509.CertificateSigningRequest) -> ec.EllipticCurve
 def _check_san(csr: x509.CertificateSigningRequest, expected: SpiffeId) -> None:
     try:
         names = csr.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, ValueError:
         raise LeafRejected(f"the CSR must carry exactly one subject alternative name: URI {expected.uri()}") from None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     if len(list(names)) != 1 or len(uris) != 1:

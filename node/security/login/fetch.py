@@ -150,7 +150,7 @@ def json_object(url: URL, response: HttpResponse) -> dict[str, Any]:
     """Decode a response. Raises Refused."""
     try:
         return msgspec.json.decode(response.body.removeprefix(codecs.BOM_UTF8), type=dict[str, Any])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Refused(f"{url.with_query(None)} did not respond with a JSON object", http_status=502) from None
 
 

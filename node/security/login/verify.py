@@ -51,7 +51,7 @@ def pem_key(text: str) -> Any:
         if b"BEGIN CERTIFICATE" in data:
             return x509.load_pem_x509_certificate(data).public_key()
         return load_pem_public_key(data)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise Refused("it is neither a public key nor a certificate in PEM format") from None
 
 
@@ -108,7 +108,7 @@ def verify_token(
                 leeway=skew_s,
                 options={"verify_aud": bool(bound) or strict},
             )
-        except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError, AttributeError):
+        except jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError, AttributeError:
             continue  # signed by another key, possibly of another type
         except jwt.PyJWTError as error:
             failure = error

@@ -84,7 +84,7 @@ class ConsulCertificates:
                 raise PkiError("the TLS certificate has neither an RSA nor an ECDSA key")
         except verification.VerificationError as error:
             raise PkiError(f"the TLS certificate has expired, or was not issued by {self.ca} ({error})") from None
-        except (InvalidSignature, UnsupportedAlgorithm, ValueError, RecursionError):
+        except InvalidSignature, UnsupportedAlgorithm, ValueError, RecursionError:
             raise PkiError("the signature with the TLS certificate is invalid") from None
         return SERVER if self._has_server_name(leaf, datacenter) or not self.checks_server_name() else CLIENT
 

@@ -136,7 +136,7 @@ def parse_token(text: str) -> JoinToken:
     data = text.removeprefix(PREFIX).upper()
     try:
         decoded = base64.b32decode(data + "=" * (-len(data) % 8))
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         decoded = b""
     if not text.startswith(PREFIX) or len(decoded) != _HEADER.size + SECRET_BYTES:
         raise PkiError(

@@ -42,7 +42,7 @@ def writes_reserved_key(encoded: bytes | msgspec.Raw) -> bool:
         return False
     try:
         command = _kv_decoder.decode(encoded)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False  # it is not a KV write
     parts = command.ops if isinstance(command, c.Txn) else [command]
     parts = [change.command for change in command.changes] if isinstance(command, c.Batch) else parts

@@ -229,7 +229,7 @@ class Logins:
         try:
             data = base64.urlsafe_b64decode(state + "=" * (-len(state) % 4))
             return msgspec.json.decode(self._secrets.decrypt(_STATE, data), type=_State)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
     async def _create_token(

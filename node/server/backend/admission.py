@@ -62,7 +62,7 @@ class Admission:
         """Validate a command, and return what to append to the log. Raises the state machine's ``Refused``."""
         try:
             command: AdmissibleCommand = _decoder.decode(encoded)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return encoded  # the state machine reports what is malformed
         try:
             _require_no_contradiction(self._store(), command)

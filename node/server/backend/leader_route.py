@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
 
 from node import errors as node
 from node.backend.protocol.wire import TokenVersions
@@ -39,10 +38,9 @@ DOWN_AFTER_S = 3.0
 NO_QUORUM_WAIT_S = 0.7
 """How long a request waits when too many servers are down to elect a leader."""
 
-T = TypeVar("T")
-RunLocally = Callable[[float], Awaitable[T]]
+type RunLocally[T] = Callable[[float], Awaitable[T]]
 """Runs the request on this server, the leader, with a timeout in seconds."""
-Forward = Callable[[ClientConnection, float], Awaitable[T]]
+type Forward[T] = Callable[[ClientConnection, float], Awaitable[T]]
 """Sends the request to the leader over a connection."""
 
 
@@ -106,7 +104,7 @@ class LeaderRoute:
             return ""
         return servers_down(down, len(voters), self._replica.id)
 
-    async def run(
+    async def run[T](
         self,
         run_locally: RunLocally[T],
         forward: Forward[T],

@@ -13,7 +13,7 @@ from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol import wire
 from node.backend.protocol.callers import ActingFor, Caller
-from node.backend.protocol.declarations import Params, Retry, V, decode_rpc, spec_of, with_request_id
+from node.backend.protocol.declarations import OperatorRpc, Params, Retry, decode_rpc, spec_of, with_request_id
 from node.backend.protocol.wire import OperatorRequest, RestoreRequest, encode
 from node.backend.rpc import transfer
 from node.backend.rpc.client import ClientConnection
@@ -98,7 +98,7 @@ class OperatorHandlers:
         self.add(rpcs.GetKnownServers, self._servers)
         self.add(rpcs.GetRowCounts, self._state_rows)
 
-    def add(self, kind: type[V], run: Callable[[V], Awaitable[Any]]) -> None:
+    def add[V: OperatorRpc[Any]](self, kind: type[V], run: Callable[[V], Awaitable[Any]]) -> None:
         """Add the handler of an RPC."""
         self._handlers[kind.spec.name] = lambda params: run(decode_rpc(kind, params))
 
@@ -130,7 +130,7 @@ class OperatorHandlers:
             forward = encode(msgspec.structs.replace(request, params=params, forwarded=True, token_versions=versions))
             try:
                 return await leader.call(wire.OPERATOR, forward, remaining_s)
-            except (Unreachable, TimedOut, UnknownOutcome):
+            except Unreachable, TimedOut, UnknownOutcome:
                 params.setdefault("asked", leader.peer.node)  # the wire name of `previous_leader`
                 raise
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 import msgspec
 
 from node.backend.protocol.consensus_rpcs import GetUnreachable
-from node.backend.protocol.declarations import A, OperatorRpc, encode_rpc
+from node.backend.protocol.declarations import OperatorRpc, encode_rpc
 from node.backend.protocol.operator_rpcs import GetFeatureLevel
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.backend.rpc.client import ClientConnection, dial
@@ -27,7 +27,7 @@ CALLER_WAIT_S = 1.1 * DIAL_TIMEOUT_S
 PROBE_TIMEOUT_S = 30.0
 
 
-async def call_server(connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
+async def call_server[A](connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
     """Run an operator RPC on the server at the other end; return its result as builtins. Raises NodeError."""
     request = OperatorRequest(rpc.spec.name, encode_rpc(rpc))
     result: A = msgspec.msgpack.decode(await connection.call(OPERATOR, encode(request), timeout_s))

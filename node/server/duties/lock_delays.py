@@ -82,7 +82,7 @@ class LockDelayTimers:
 def _locked_keys(encoded: msgspec.Raw) -> list[str]:
     try:
         command = _locking_commands.decode(encoded)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []  # the state machine reports what is malformed
     if isinstance(command, c.KVLock):
         return [command.key]

@@ -59,7 +59,7 @@ class ExpiredCertificates:
             try:
                 if not is_recorded(self._store, command.id, command.expires_at):
                     await self._backend.apply(command)
-            except (NodeError, RaftError):
+            except NodeError, RaftError:
                 await asyncio.sleep(RETRY_S)
                 continue
             del self._unrecorded[command]

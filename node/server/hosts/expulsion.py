@@ -60,7 +60,7 @@ class Expulsion:
                     "hosts.bans", {}, mode="stale", min_index=index, wait_s=WATCH_WAIT_S
                 )
                 index = max(result.index, 1)
-            except (NodeError, RaftError):
+            except NodeError, RaftError:
                 await asyncio.sleep(RETRY_S)
             for connection in self._connections():
                 if self.is_banned(connection.peer):

@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 import msgspec
 
@@ -33,7 +32,6 @@ log = logging.getLogger("lictor.server")
 
 KEY = INTERNAL_PREFIX + "last-backup"
 FAILURE_KEY = INTERNAL_PREFIX + "last-failed-upload"
-T = TypeVar("T")
 
 
 class Backups:
@@ -98,6 +96,6 @@ class Backups:
             "KeyFromEncrypt": self._is_key_derived(),
         }
 
-    def _read(self, key: str, kind: type[T]) -> T | None:
+    def _read[T](self, key: str, kind: type[T]) -> T | None:
         row = self._store().kv.rows.get(key)
         return from_json_or(row.value if row else None, kind, None)

@@ -52,7 +52,7 @@ class ServerClocks:
             async with asyncio.timeout(TIMEOUT_S):
                 connection = await self._peers.get(server.id, server.address)
                 now = wire.decode(await connection.call(wire.HEARTBEATS, wire.encode([]), TIMEOUT_S), float)
-        except (NodeError, TimeoutError):
+        except NodeError, TimeoutError:
             return None
         return now - boot_clock()
 

@@ -24,7 +24,7 @@ from node.backend.protocol.consensus_rpcs import (
     ServerState,
     SlowServer,
 )
-from node.backend.protocol.declarations import A, OperatorRpc
+from node.backend.protocol.declarations import OperatorRpc
 from node.errors import NodeError
 from node.observability.consul_metrics import FOLLOWER_CONTACT
 from node.server.backend.peers import PeerConnections, call_server
@@ -178,7 +178,7 @@ class ConsensusMonitor:
         sync_s = {member.id: reply for member, reply in zip(followers, replies, strict=True)}
         return sync_s | {status.id: self._replica.syncs.recent_sync_s()}
 
-    async def _ask(self, server: Member, rpc: OperatorRpc[A], default: A) -> A:
+    async def _ask[A](self, server: Member, rpc: OperatorRpc[A], default: A) -> A:
         connection = self._peers.cached(server.id, server.address)
         if connection is None or self._peers.is_silent(server.id, server.address, QUERY_TIMEOUT_S):
             return default

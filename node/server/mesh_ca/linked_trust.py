@@ -216,7 +216,7 @@ def roots_problem(roots: tuple[str, ...], other_roots: Iterable[str]) -> str:
             (root,) = x509.load_pem_x509_certificates(pem.encode())
             root.verify_directly_issued_by(root)
             is_plain = root.public_bytes(Encoding.PEM).decode() == pem
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             is_plain = False
         if not is_plain:
             return "one of its roots is not a single self-signed certificate in PEM format"

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from yarl import URL
@@ -25,7 +25,6 @@ from raftstate.model.values.durations import parse_duration_s
 TIMEOUT_S = 8.0
 """Of each request. A login, a signature and a logout must fit in an operator RPC."""
 FILE_BYTES_MAX = 64 * 1024
-D = TypeVar("D")
 
 
 class _Certificate(msgspec.Struct):
@@ -39,7 +38,7 @@ class _Auth(msgspec.Struct):
     lease_duration: int = 0
 
 
-class _Response(msgspec.Struct, Generic[D]):
+class _Response[D](msgspec.Struct):
     data: D | None = None
     auth: _Auth | None = None
 
@@ -95,7 +94,7 @@ class VaultSession:
         self._tls = tls
         self.token = token
 
-    async def request(
+    async def request[D](
         self, path: str, body: Mapping[str, Any] | None, result: type[_Response[D]], namespace: str = ""
     ) -> _Response[D]:
         """POST a body, or GET without one."""

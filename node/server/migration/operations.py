@@ -116,7 +116,7 @@ class MigrationHandlers:
     def _seal_access(self, access: str) -> bytes:
         try:
             msgspec.json.decode(access, type=rpcs.MigrationAccess)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise BadRequest("the credentials for Consul's servers have an unknown format") from None
         return self._secrets.seal(MIGRATION_NAME, access)
 

@@ -72,7 +72,7 @@ class QueryRpc:
         work.usage.sent_bytes += len(reply)
         return reply
 
-    async def pages(self, call: Call) -> AsyncGenerator[bytes, None]:
+    async def pages(self, call: Call) -> AsyncGenerator[bytes]:
         """Stream a large result from this server's replica, as fast as the agent consumes it."""
         request = decode(call.body, PagesRequest)
         query = request.query

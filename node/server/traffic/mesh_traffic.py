@@ -12,7 +12,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -96,8 +96,6 @@ CACHE_TTL_S = 0.8
 """How long a collected result is reused for all clients."""
 COLLECT_TIME_SHARE = 0.05
 """The fraction of its time that a server may spend collecting; a large mesh is collected less often."""
-
-T = TypeVar("T")
 
 
 class _LastReport(msgspec.Struct):
@@ -422,7 +420,7 @@ class MeshTraffic:
     def _other_servers(self) -> list[tuple[str, str]]:
         return [server for server in self._servers() if server[0] != self._node]
 
-    async def _query_server(
+    async def _query_server[T](
         self,
         node: str,
         address: str,

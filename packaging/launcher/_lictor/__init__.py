@@ -47,7 +47,7 @@ class _Fallback:
     """Finds a package if nothing else has its name, as units need."""
 
     @classmethod
-    def find_spec(cls, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
+    def find_spec(cls, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name not in PACKAGES:
             return None
         from importlib.machinery import PathFinder

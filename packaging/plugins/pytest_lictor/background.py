@@ -6,9 +6,8 @@ import asyncio
 import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 _CLOSE_TIMEOUT_S = 10.0
 
 
@@ -25,7 +24,7 @@ class BackgroundLoop:
         self._started.set_result(asyncio.get_running_loop())
         await self._closing.wait()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine, and wait for its result. Any other thread may call this."""
         with self._lock:
             if self._thread.ident is None:

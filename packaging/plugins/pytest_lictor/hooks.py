@@ -64,12 +64,12 @@ class Hooks:
         return [problem for mesh in self._meshes for problem in mesh.checks.run()]
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_call(self) -> Generator[None, None, None]:
+    def pytest_runtest_call(self) -> Generator[None]:
         """Fail a test that has not tested what it says. No skip or other error hides a failure that it has found."""
         __tracebackhide__ = True
         try:
             yield
-        except (pytest.skip.Exception, pytest.xfail.Exception):
+        except pytest.skip.Exception, pytest.xfail.Exception:
             _raise_first([problem for problem in self._problems() if isinstance(problem, ExplorationFailed)])
             raise
         except (Exception, pytest.fail.Exception) as error:
@@ -99,7 +99,7 @@ class Hooks:
         return report
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
+    def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None]:
         """Check what fixtures have done since the test, and prepare the meshes that outlive it for the next one."""
         __tracebackhide__ = True
         try:

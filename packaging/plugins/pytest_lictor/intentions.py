@@ -55,6 +55,6 @@ def never_registered(program: Program, servers: Iterable[Endpoint], names: Colle
 def _responds(server: Endpoint) -> bool:
     try:
         server.get("/v1/status/leader", timeout=_PROBE_S)
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
     return True

@@ -70,7 +70,7 @@ class Usage:
         pair = {"source": callers[0]["service"], "destination": callees[0]["service"]}
         try:
             return sum((self._counts(row, pair) for row in (*callers, *callees)), Counter())
-        except (_Unknown, OSError, HTTPException, ValueError):
+        except _Unknown, OSError, HTTPException, ValueError:
             return None
 
     def _counts(self, instance: dict[str, Any], pair: dict[str, str]) -> Counter[str]:

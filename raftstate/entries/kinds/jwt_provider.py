@@ -54,7 +54,7 @@ class LocalKeys(Schema, frozen=True):
             return
         try:
             key_set = json.loads(key_set_text(self.jwks))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             yield "JWKS", "must be a JSON Web Key Set in base64"
             return
         keys = key_set.get("keys") if isinstance(key_set, dict) else None
@@ -225,7 +225,7 @@ def key_set_text(jwks: str) -> str:
     encoded = "".join(text.split()).rstrip("=").replace("-", "+").replace("_", "/")
     try:
         return base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True).decode()
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         raise ValueError("is not valid base64") from None
 
 

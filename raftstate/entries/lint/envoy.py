@@ -64,7 +64,7 @@ def _harmed_by_ejection(service: str, numbers: list[int], entries: AnyCaseEntrie
         return []
     try:
         plan = compile_plan(service, lambda *key: entries.get(key), "", at_gateway=True, budget=Budget(SPLITS_MAX))
-    except (BadEntry, OverBudget):
+    except BadEntry, OverBudget:
         return numbers
     router = plan.nodes[plan.start]
     assert isinstance(router, RouterNode)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import compress, count
 from operator import is_not
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -29,17 +29,15 @@ from raftstate.model.proxy.sidecar import (
 from raftstate.model.rows.mesh_gateway import Route
 from raftstate.model.values.keyed_changes import changed_items, with_items
 
-T = TypeVar("T")
-S = TypeVar("S")
 Upstreams = tuple[SidecarUpstream, ...]
 
 
-def _common_prefix(before: Sequence[T], after: Sequence[T]) -> int:
+def _common_prefix[T](before: Sequence[T], after: Sequence[T]) -> int:
     """Return the length of the common prefix, comparing by identity."""
-    return next(compress(count(), map(is_not, before, after)), min(len(before), len(after)))
+    return next(compress(count(), map(is_not, before, after, strict=False)), min(len(before), len(after)))
 
 
-def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, Sequence[T]]]:
+def difference[T](before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, Sequence[T]]]:
     """Return (old position, number of items removed, items inserted) for each change."""
     start = _common_prefix(before, after)
     left, right = before[start:], after[start:]
@@ -65,13 +63,13 @@ def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, 
     return splices
 
 
-def _splices(kind: Callable[..., S], before: tuple[T, ...], after: tuple[T, ...]) -> tuple[S, ...]:
+def _splices[S, T](kind: Callable[..., S], before: tuple[T, ...], after: tuple[T, ...]) -> tuple[S, ...]:
     if before is after:
         return ()
     return tuple(kind(at, drop, tuple(put)) for at, drop, put in difference(before, after))
 
 
-def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
+def _spliced[T](before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
     """Apply splices to a list. Raises ValueError if they do not fit it."""
     if not splices:
         return before
@@ -185,7 +183,7 @@ def _certificate_splices(
     if before == after:
         return ()
     existing = dict(zip(before, before, strict=True))  # an equal certificate counts as the same one
-    return _splices(CertificateSplice, before, tuple(map(existing.get, after, after)))
+    return _splices(CertificateSplice, before, tuple(map(existing.get, after, after, strict=True)))
 
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:

@@ -59,7 +59,7 @@ def facts_in(check: Check) -> SidecarFacts | None:
     """Return the facts in a check; None if it has none, or if whoever registered it has put something else there."""
     try:
         return msgspec.convert(check.definition[_KEY], SidecarFacts)
-    except (KeyError, msgspec.ValidationError):
+    except KeyError, msgspec.ValidationError:
         return None
 
 

@@ -131,5 +131,5 @@ def expired(expiration_time: str, now: datetime.datetime) -> bool:
     """Whether a token has expired. An unparsable time counts as expired."""
     try:
         return datetime.datetime.fromisoformat(expiration_time) <= now
-    except (ValueError, TypeError):  # not a time, or a time without a UTC offset
+    except ValueError, TypeError:  # not a time, or a time without a UTC offset
         return True

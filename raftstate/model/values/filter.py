@@ -152,7 +152,7 @@ def patterns_in(expression: str) -> list[str]:
             for comparison in _comparisons(_parser().parse(expression))
             if comparison.operator == "matches"
         ]
-    except (LarkError, BadFilter, RecursionError):
+    except LarkError, BadFilter, RecursionError:
         return []
 
 
@@ -177,7 +177,7 @@ def compile_in_steps(
     length_max: int = MAX_EXPRESSION,
     *,
     any_element: bool = False,
-) -> Generator[Branch | bool | None, None, None]:
+) -> Generator[Branch | bool | None]:
     """Yield None after each short step, and finally the compiled expression. Raises :class:`BadFilter`.
 
     ``zero_of`` returns the value of a comparison's field in the rows that omit it. It may reject the comparison.

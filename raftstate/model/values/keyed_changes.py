@@ -8,22 +8,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import compress
 from operator import is_not
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-def changed_items(before: Mapping[K, V], after: Mapping[K, V]) -> dict[K, V | None]:
+def changed_items[K, V](before: Mapping[K, V], after: Mapping[K, V]) -> dict[K, V | None]:
     """Return the items that are new or different, and None for each key that is gone."""
     if before is after:
         return {}
-    replaced_keys = compress(after, map(is_not, map(before.get, after), after.values()))
+    replaced_keys = compress(after, map(is_not, map(before.get, after), after.values(), strict=True))
     changes: dict[K, V | None] = {key: after[key] for key in replaced_keys if before.get(key) != after[key]}
     return changes | dict.fromkeys(before.keys() - after.keys())
 
 
-def with_items(before: dict[K, V], changes: Mapping[K, V | None]) -> dict[K, V]:
+def with_items[K, V](before: dict[K, V], changes: Mapping[K, V | None]) -> dict[K, V]:
     """Return a copy of a dictionary with the changes applied, or the dictionary itself if there are none."""
     if not changes:
         return before

@@ -65,7 +65,7 @@ class Histogram(Wire, frozen=True):
             return self if self.counts else other
         first = min(self.first, other.first)
         end = max(self.first + len(self.counts), other.first + len(other.counts))
-        counts = tuple(map(add, self._padded(first, end), other._padded(first, end)))
+        counts = tuple(map(add, self._padded(first, end), other._padded(first, end), strict=True))
         return Histogram(first, counts[: LAST_BUCKET + 1 - first])
 
     def since(self, earlier: Histogram) -> Histogram:

@@ -39,6 +39,6 @@ def compile_set(patterns: tuple[str, ...]) -> Any:
         for pattern in patterns:
             compiled.Add(pattern)
         compiled.Compile()
-    except (re2.error, UnicodeError):
+    except re2.error, UnicodeError:
         return None
     return compiled

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -28,8 +28,6 @@ from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 from raftstate.state.stored_names import find_entry
 from raftstate.state.table import in_order
-
-R = TypeVar("R", KubernetesService, KubernetesPod)
 
 
 class Selection:
@@ -56,7 +54,7 @@ class Selection:
             self._is_routed[scope] = method is not None and namespace in method.config.namespaces
         return self._is_routed[scope]
 
-    def _routed_by_age(self, rows: dict[Any, R] | None) -> list[R]:
+    def _routed_by_age[R: (KubernetesService, KubernetesPod)](self, rows: dict[Any, R] | None) -> list[R]:
         if rows is None:
             return []
         return sorted((row for row in in_order(rows) if self.is_routed(row.scope)), key=lambda row: row.create_index)

@@ -13,7 +13,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -35,7 +35,6 @@ from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
-T = TypeVar("T")
 
 MANAGEMENT = "6b1d0c52-0000-4000-8000-000000000001"
 PROXIES = {
@@ -156,7 +155,7 @@ class Host:
         logs = lambda: "\n".join(f"== {name}\n{self.log(name)[-1500:]}" for name in self.processes)  # noqa: E731
         wait_until(lambda: self.working() == wanted, explain=lambda: f"{self.working()}\n{logs()}")
 
-    def cached(self, folder: str, kind: type[T]) -> list[T]:
+    def cached[T](self, folder: str, kind: type[T]) -> list[T]:
         """Return the content of a folder in the agent's cache."""
         contents = []
         for file in (self.directory / "data" / "agent" / "agent" / "cache" / folder).glob("*.cache"):

@@ -98,7 +98,7 @@ def handles_sigterm(pid: int) -> bool:
     try:
         caught = int((process / "status").read_text().partition("SigCgt:")[2].split()[0], 16)
         command = (process / "cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):  # it has ended since it was listed
+    except FileNotFoundError, ProcessLookupError:  # it has ended since it was listed
         return False
     return b"-config-file" in command and bool(caught >> (signal.SIGTERM - 1) & 1)
 

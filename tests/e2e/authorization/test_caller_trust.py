@@ -33,7 +33,7 @@ def get(address: str, path: str, headers: dict[str, str]) -> tuple[int, dict[str
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
             return response.status, json.loads(response.read())["headers"] if response.status == 200 else {}
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0, {}
 
 

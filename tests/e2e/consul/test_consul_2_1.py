@@ -49,7 +49,7 @@ def test_a_grpc_listener_with_the_mesh_certificate_an_inverted_match_and_limits(
                 with connection.getresponse() as response:
                     response.read()
                     return response.status
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0
 
     def route(name: str, hostnames: list[str], rule: dict[str, Any]) -> None:

@@ -189,7 +189,7 @@ async def test_a_tcp_app_that_stops_responding_is_reported(mesh: SmallMesh) -> N
         writer.write(data)
         try:
             return await asyncio.wait_for(reader.read(), 1.0)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return b""
         finally:
             writer.close()

@@ -135,7 +135,7 @@ def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh
         try:
             stream.sendall(b"hello\n")
             return bytes(stream.recv(99))
-        except (OSError, ssl.SSLError):
+        except OSError, ssl.SSLError:
             return b""
 
     with echo() as port:

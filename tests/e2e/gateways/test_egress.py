@@ -104,7 +104,7 @@ def shown_outside(mesh: Mesh, service: str) -> list[str]:
 def _lives(mail: smtplib.SMTP) -> bool:
     try:
         return mail.noop()[0] == 250
-    except (smtplib.SMTPException, OSError):
+    except smtplib.SMTPException, OSError:
         return False
 
 

@@ -83,11 +83,10 @@ def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_ho
     if os.geteuid() == 0:
         subprocess.run(["chown", "-R", "nobody:nogroup", str(clone)], check=True)
         become = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-    # The interpreter of the tests, where a plain user may run it; else the system's.
     python = Path(sys.executable).resolve()
     bin_directory = plain_users_home / "bin"
     bin_directory.mkdir()
-    (bin_directory / "python3").symlink_to(python if _public(python) else Path("/usr/bin/python3"))
+    (bin_directory / "python3").symlink_to(python)
     environment = {
         **{
             key: value for key, value in os.environ.items() if key.startswith(("PIP_", "SSL_", "http", "HTTP", "no_"))
@@ -123,7 +122,3 @@ def _assert_nothing_alarming_or_false(output: str) -> None:
     assert [members.pop(name) for name in ("client-1", "client-2")] == ["127.0.0.1"] * 2, "clients have no RPC port"
     assert len(set(members.values())) == 3, "each server has an address of its own"
     assert output.count("upstream  backend") == 1, "only the client has an upstream"
-
-
-def _public(path: Path) -> bool:
-    return all(parent.stat().st_mode & 0o001 for parent in [path, *path.parents])

@@ -30,7 +30,7 @@ def mesh(shared_mesh):
 def reaches(caller, service):
     try:
         return caller.upstream(service).get(timeout=1.5).status == 200
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
 
 

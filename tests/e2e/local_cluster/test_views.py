@@ -68,7 +68,7 @@ class LocalCluster(check.Cluster):
     def call(self):
         try:
             return self._mesh.services["web"].upstream("api").get(timeout=3).status == 200
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
     def require(self, *stages):

@@ -51,7 +51,7 @@ def is_listening(port: int) -> bool:
 async def works(port: int) -> bool:
     try:
         await Calls(port).once()
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
     return True
 

@@ -61,7 +61,7 @@ class Pair:
                 try:
                     await self.calls.once()
                     return
-                except (OSError, EOFError):
+                except OSError, EOFError:
                     await asyncio.sleep(0.1)
 
 

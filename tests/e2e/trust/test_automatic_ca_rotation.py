@@ -143,7 +143,7 @@ async def test_links_return_after_the_cas_have_expired_and_outlast_the_old_ones(
             await until_linked(*linked)
 
         await restart_on(3700, trusts_old_ca=True)
-        await asyncio.gather(*map(until_trusted, linked, (2, 1, 1)))
+        await asyncio.gather(*map(until_trusted, linked, (2, 1, 1), strict=False))
         await restart_on(5000, trusts_old_ca=False)
 
 

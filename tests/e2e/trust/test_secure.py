@@ -114,7 +114,7 @@ def call(port: int) -> bool:
     try:
         connection.request("GET", "/")
         return connection.getresponse().read() == b"ok"
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

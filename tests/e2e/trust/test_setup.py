@@ -406,7 +406,7 @@ def test_leaked_keys_are_replaced(mesh: SetUpHosts) -> None:
     follow(server, "A server, the cluster key or the recovery file has leaked")
     assert "was revoked" in mesh.spare.join(server.home / "leaked.token", status=1)
     assert old_key not in (server.directory / "tls/cluster.key").read_bytes()
-    wait_until(lambda: all(map(operator.ne, secrets(), old)))
+    wait_until(lambda: all(map(operator.ne, secrets(), old, strict=False)))
     server.shell("lictor snapshot inspect -recovery-file new-recovery.key new-backup.snap")
     server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from tests.simulation.cluster import faults, program
 from tests.simulation.cluster.checks import DETECTION_S, require_working
@@ -25,14 +24,12 @@ WINDOW_WRITES = 80
 WRITE_PAUSE_S = 0.05
 CHECK_PAUSE_S = 0.2
 
-T = TypeVar("T")
-
 
 def _exchanges_s(world: World, count: int) -> float:
     return count * world.speeds.exchange_s(len(world.servers))
 
 
-def _soon(world: World, attempt: Callable[[], T], invariant: Invariant = Invariant.PROGRESS) -> T:
+def _soon[T](world: World, attempt: Callable[[], T], invariant: Invariant = Invariant.PROGRESS) -> T:
     """Return the result of a request, which may first have to wait for an election."""
     patience_s = DETECTION_S + world.speeds.election_s(len(world.servers)) + _exchanges_s(world, 4)
     return eventually(invariant, attempt, patience_s)

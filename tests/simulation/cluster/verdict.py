@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.simulation.cluster.hosts import Failed
 from tests.simulation.system.kernel import KERNEL, sleep
 
 PATIENCE_S = 60.0
 PAUSE_S = 0.5
-T = TypeVar("T")
 
 
 class Invariant(Enum):
@@ -64,7 +63,7 @@ def violate(invariant: Invariant, details: str) -> None:
     KERNEL.halt()
 
 
-def retry(attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: float = PAUSE_S) -> T:
+def retry[T](attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: float = PAUSE_S) -> T:
     """Return an attempt's result. Raises Failed if even an attempt that starts after ``patience_s`` does."""
     started_at = KERNEL.now
     while True:
@@ -77,7 +76,7 @@ def retry(attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: flo
         sleep(pause_s + waited_s / 5)
 
 
-def eventually(
+def eventually[T](
     invariant: Invariant, attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: float = PAUSE_S
 ) -> T:
     try:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.hosts import AGENT, Failed, Fault, Host, Interrupted
@@ -27,7 +27,6 @@ from tests.simulation.system.network import NETWORK
 
 WRITE_S = 0.5
 """Enough for a write in a healthy cluster."""
-T = TypeVar("T")
 CLOCK_TOLERANCE_S = 300
 FaultKind = Callable[["World", Host], AbstractContextManager[None]]
 
@@ -205,7 +204,7 @@ class World:
             self.heal(ahead)
         self.insist(partial(self.mesh.deploy, self.mesh.new_instance(host, service)))
 
-    def insist(self, attempt: Callable[[], T]) -> T:
+    def insist[T](self, attempt: Callable[[], T]) -> T:
         """Try part of a procedure despite the faults. If that fails, it must succeed once they are healed."""
         with suppress(Failed):
             with suppress(Interrupted):

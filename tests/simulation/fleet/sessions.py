@@ -238,7 +238,7 @@ class Callers:
         try:
             async with asyncio.timeout_at(call.deadline):
                 session = await pool.connect(key)
-        except (ConnectFailed, TimeoutError):
+        except ConnectFailed, TimeoutError:
             return
         call.send(session)
 

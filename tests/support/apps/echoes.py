@@ -54,5 +54,5 @@ CLIENTS: dict[str, Callable[[int], bytes]] = {"tcp": call_tcp, "http": call_http
 def echoes(protocol: str, port: int) -> bool:
     try:
         return CLIENTS[protocol](port) == PAYLOAD
-    except (OSError, http.client.HTTPException, grpc.RpcError):
+    except OSError, http.client.HTTPException, grpc.RpcError:
         return False

@@ -129,7 +129,7 @@ def capture(body: Any, path: list[str | int]) -> str:
     for step in path:
         try:
             body = body[step]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             return "none"
     return body if isinstance(body, str) else json.dumps(body)
 

@@ -212,7 +212,7 @@ class Run:
             return Reply(
                 response.status, {name.lower(): text for name, text in response.getheaders()}, response.read()
             )
-        except (ConnectionError, http.client.HTTPException):
+        except ConnectionError, http.client.HTTPException:
             return Reply(0)
         finally:
             connection.close()

@@ -62,7 +62,7 @@ class Line:
         """It was taken, refused and reset before this thread came to look: connecting itself tells of the reset."""
         try:
             self._socket.connect((host, int(port)))
-        except (ConnectionResetError, BrokenPipeError):  # not ConnectionRefusedError
+        except ConnectionResetError, BrokenPipeError:  # not ConnectionRefusedError
             self._reset = True
         self._file = self._socket.makefile("rb")
 
@@ -163,7 +163,7 @@ def http_call(address: str, method: str, path: str) -> tuple[int, Any]:
         connection.request(method, path, headers={"x-forwarded-client-cert": "forged"})
         answer = connection.getresponse()
         return answer.status, json.loads(answer.read() or b"null")
-    except (ConnectionError, http.client.HTTPException):
+    except ConnectionError, http.client.HTTPException:
         return 0, None
     except ValueError:
         return answer.status, None

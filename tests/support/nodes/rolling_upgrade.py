@@ -41,7 +41,7 @@ async def hand_on(backend: RpcBackend, command: c.Command) -> None:
     except Refused as refused:
         if refused.reason not in LEVEL_REASONS:
             raise
-    except (NoLeader, Stopped, TimedOut, Unreachable, UnknownOutcome):
+    except NoLeader, Stopped, TimedOut, Unreachable, UnknownOutcome:
         pass  # its server has just ended
     else:
         assert reply.refusal is not None

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import pytest
@@ -27,13 +27,12 @@ from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import App
 from tests.support.sidecars.reserved_plan import with_reserved_ports
 
-T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[3]
 _STREAM = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nevent\r\n"
 _UPGRADE = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nevent"
 
 
-async def poll(read: Callable[[], Awaitable[T]], holds: Callable[[T], object] = bool) -> T:
+async def poll[T](read: Callable[[], Awaitable[T]], holds: Callable[[T], object] = bool) -> T:
     """Return the first value for which a condition holds; fail with the last one if there is none in time."""
     deadline = asyncio.get_running_loop().time() + PATIENCE_S
     while not holds(value := await read()):

@@ -41,7 +41,7 @@ def fetch(port: int, path: str = "/", body: object = None, timeout_s: float = TI
             connection.request("PUT" if body else "GET", path, json.dumps(body) if body else None)
             response = connection.getresponse()
             return response.read().decode() if response.status == 200 else ""
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return ""
 
 
@@ -239,7 +239,7 @@ class Dns(Client):
         query = dns.message.make_query("db.service.consul", "A")
         try:
             reply = dns.query.udp(query, "127.0.0.1", TIMEOUT_S, self.site.ports[AGENT]["dns"])
-        except (OSError, dns.exception.DNSException):
+        except OSError, dns.exception.DNSException:
             return []
         return [record.address for records in reply.answer for record in records]
 

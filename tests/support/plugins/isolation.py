@@ -47,7 +47,7 @@ def isolate() -> None:
         with new_namespace():
             _configure()
             private = os.open(NAMESPACE, os.O_RDONLY)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return
     _host_namespace = os.open(NAMESPACE, os.O_RDONLY)
     _enter(private)

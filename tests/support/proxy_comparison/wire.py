@@ -232,7 +232,7 @@ def call(port: int, request: Request) -> Outcome:
         with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as sock:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             status, reply, content = (_call_http2 if request.http2 else _call_http1)(sock, request)
-    except (OSError, http.client.HTTPException, h2.exceptions.H2Error):
+    except OSError, http.client.HTTPException, h2.exceptions.H2Error:
         status, reply, content = 0, (), b""
     seen = _arrivals.pop(case, [])
     outcome = Outcome(status, tuple(item[0] for item in seen), *seen[0][1:]) if seen else Outcome(status)

@@ -58,7 +58,7 @@ def catches(*bugs: Bug) -> Callable[..., Any]:
                 with bug.planted():
                     try:
                         test(**arguments)
-                    except (AssertionError, StateDiverged, pytest.fail.Exception):
+                    except AssertionError, StateDiverged, pytest.fail.Exception:
                         continue
                 pytest.fail(f"the test also passes with {bug.new!r} instead of {bug.old!r}")
 

@@ -123,7 +123,7 @@ class ReplicaCluster:
                 leader = await self.leader(timeout_s)
                 try:
                     return await leader.apply(data)
-                except (NotLeader, UnknownOutcome):
+                except NotLeader, UnknownOutcome:
                     continue
 
     async def __aenter__(self) -> ReplicaCluster:

@@ -12,13 +12,10 @@ import errno
 import os.path
 import random
 from collections.abc import Callable
-from typing import TypeVar
 
 SECTOR = 512
 ROOM_MAX = 4096
 """More room than this is not modelled; it would only cost time."""
-
-_T = TypeVar("_T")
 
 
 class SimCrash(Exception):
@@ -293,7 +290,7 @@ class SimDisk:
                 rest.append((directory, change))
         self._name_ops = rest
 
-    def _subset(self, items: list[_T]) -> list[_T]:
+    def _subset[T](self, items: list[T]) -> list[T]:
         mode = self.rng.randrange(4)
         if mode == 0:
             return []

@@ -162,7 +162,7 @@ class Host(Space):
                 connection.request("GET" if body is None else "PUT", path, body)
                 response = connection.getresponse()
                 return response.status, response.read().decode()
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return 0, ""
 
     def agent_is_ready(self) -> bool:

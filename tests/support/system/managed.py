@@ -82,7 +82,7 @@ def runs(pid: int) -> bool:
     try:
         os.kill(pid, 0)
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (ProcessLookupError, FileNotFoundError):
+    except ProcessLookupError, FileNotFoundError:
         return False
 
 
@@ -124,7 +124,7 @@ class Calls:
             try:
                 while await self.held_live():  # noqa: ASYNC110 - it tries
                     await asyncio.sleep(0.05)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 return
 
     def let_go(self) -> None:

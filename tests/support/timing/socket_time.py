@@ -11,12 +11,11 @@ import asyncio
 import functools
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support.timing.virtual_time import VirtualClock, VirtualLoop
 
 SPEED = 10
-T = TypeVar("T")
 
 
 class _Selector(selectors.DefaultSelector):
@@ -50,7 +49,7 @@ def _selector() -> _Selector:
     return loop.selector
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in virtual time."""
     return _Loop().run(main)
 

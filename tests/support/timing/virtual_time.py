@@ -9,10 +9,9 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 STARTED_AT = 1000.0
-T = TypeVar("T")
 
 
 class VirtualClock:
@@ -82,7 +81,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
         return self.create_task(call())
 
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine with ``time.monotonic`` on this loop's clock, and close the loop."""
         with _replacing_monotonic(self.clock), asyncio.Runner(loop_factory=lambda: self) as runner:
             return runner.run(main)

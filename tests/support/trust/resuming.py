@@ -75,7 +75,7 @@ async def call(
             writer.write(outgoing.read())
             while await reader.read(65536):
                 pass
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         pass
     finally:
         writer.close()
@@ -137,7 +137,7 @@ class Server:
             with contextlib.suppress(ssl.SSLError):
                 tls.unwrap()
             writer.write(outgoing.read())
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             pass
         finally:
             writer.close()

@@ -51,7 +51,7 @@ def holds(condition: Callable[[], object]) -> None:
     def attempt() -> bool:
         try:
             return bool(condition())
-        except (UserFacingError, OSError, http.client.HTTPException):
+        except UserFacingError, OSError, http.client.HTTPException:
             return False
 
     wait_until(attempt, 2 * PATIENCE_S, explain=lambda: "see the logs")

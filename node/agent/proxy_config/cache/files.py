@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -21,7 +20,6 @@ from proxy.net.jobs import record_success
 from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.agent")
-T = TypeVar("T")
 
 BATCH_SIZE = 64
 PAUSE_FACTOR = 20
@@ -49,7 +47,7 @@ class CacheFiles:
         self._tasks = Tasks("sidecar cache files")
         self._writer: asyncio.Task[None] | None = None
 
-    def load(self, folder: str, kind: type[T]) -> list[T]:
+    def load[T](self, folder: str, kind: type[T]) -> list[T]:
         """Return the content of a folder's files, and remove those that are damaged. Blocks on the disk."""
         decode = msgspec.msgpack.Decoder(kind).decode
         contents = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from node.api.client.subject import IDENTITY_PROVIDER_S, Body, Params, Read, Sender, Subject, quote
 
@@ -20,10 +20,7 @@ if TYPE_CHECKING:
     )
 
 
-T = TypeVar("T")
-
-
-class AclObjects(Subject, Generic[T]):
+class AclObjects[T](Subject):
     """One kind of ACL object. The ``id`` of an auth method is its name."""
 
     def __init__(self, sender: Sender, path: str, list_path: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.api.http.requests.context import Context, LocalReads
@@ -12,8 +12,6 @@ from node.backend.acl.reading import FilteredBackend, Reader
 from node.observability.traffic.view import MeshView
 from raftstate.model.rows.catalog import Check
 from raftstate.model.values.clusters import split_qualified_name
-
-T = TypeVar("T", bound=LocalService | LocalCheck)
 
 
 class FilteredContext(Context):
@@ -38,7 +36,7 @@ class FilteredContext(Context):
         return FilteredTraffic(self._all_traffic, self.reader)
 
 
-class _FilteredItems(Mapping[str, T]):
+class _FilteredItems[T: LocalService | LocalCheck](Mapping[str, T]):
     """The services or checks of this node that a token may read.
 
     Unlike in the catalog, a service and its checks need no ``node:read``.

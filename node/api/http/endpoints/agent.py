@@ -35,7 +35,7 @@ from node.api.http.writes.writing import body_as, request_id, write
 from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.acl.permissions import Permission
 from node.backend.fairness.subtasks import gather
-from node.backend.protocol.declarations import A, OperatorRpc, call_operator
+from node.backend.protocol.declarations import OperatorRpc, call_operator
 from node.backend.protocol.operator_rpcs import (
     GetFederation,
     GetRaftConfiguration,
@@ -68,7 +68,7 @@ SERF_PORT = 8301
 _STATUSES = {NodeState.ALIVE: ALIVE, NodeState.FAILED: FAILED, NodeState.UNKNOWN: UNKNOWN}
 
 
-async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
+async def try_operator[A](ctx: Context, rpc: OperatorRpc[A]) -> A | None:
     """Run an RPC with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):

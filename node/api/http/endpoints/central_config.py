@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -19,7 +19,6 @@ from raftstate.model.proxy.settings import sidecar_config
 from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
 Entry = Mapping[str, Any]
-Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
 
 
 def merged_tables(request: web.Request) -> tuple[str, ...]:
@@ -37,7 +36,9 @@ async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], 
     return lambda row: merge_defaults(row, defaults, proxy_defaults)
 
 
-def merge_defaults(row: Row, defaults: Entries, proxy_defaults: Entry | None) -> Row:
+def merge_defaults[Row: (InstanceHealth, CatalogService, ServiceInstance)](
+    row: Row, defaults: Entries, proxy_defaults: Entry | None
+) -> Row:
     """Return a row merged with the entries' defaults. Registered values take precedence. Pure."""
     if isinstance(row, InstanceHealth):
         return msgspec.structs.replace(row, service=merge_defaults(row.service, defaults, proxy_defaults))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 from aiohttp import web
@@ -57,7 +57,6 @@ from raftstate.model.wire import from_fields_of
 from raftstate.state import commands
 from raftstate.state.intentions import sides_of
 
-AnyIntention = TypeVar("AnyIntention", bound=Intention)
 routes = Routes("intentions", read=FILTER, write=COMMAND)
 
 
@@ -103,7 +102,7 @@ async def peer_intentions(ctx: Context, service: str, instance: str, *, unexport
     return (await ctx.backend.query("intentions.peers", params, mode="stale")).decode(list[Intention])
 
 
-async def with_identities(ctx: Context, row: AnyIntention) -> AnyIntention:
+async def with_identities[AnyIntention: Intention](ctx: Context, row: AnyIntention) -> AnyIntention:
     """Return an intention in which Kubernetes service accounts are named by their identities."""
     source = row.source_name if row.source_peer else await identity_of(ctx, row.source_name)
     destination = await identity_of(ctx, row.destination_name)

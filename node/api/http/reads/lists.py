@@ -100,13 +100,13 @@ class StreamedList(web.StreamResponse):
                     await self.write(chunk)
         await super().write_eof(data)
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the body, taking turns with other requests."""
         async with _stream_slot(self._work), aclosing(self._chunks()) as chunks:
             async for chunk in self._work.stream(chunks):
                 yield chunk
 
-    async def _chunks(self) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self) -> AsyncGenerator[bytes]:
         body = _Body(is_compressed="Content-Encoding" in self.headers)
         before, after = to_json(self.envelope).split(b"[]")
         body.add(before + b"[")

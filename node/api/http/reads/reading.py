@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar, cast, get_origin
+from typing import Any, cast, get_origin
 
 import msgspec
 from aiohttp import web
@@ -30,7 +30,6 @@ from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import BadFilter, may_select_in_list
 from raftstate.state.dependencies import DEPENDS_ON
 
-T = TypeVar("T")
 CACHED_ROWS_MAX = 1024
 """For a longer list, only the pages are cached."""
 _READ_PARAMS = frozenset({"index", "wait", "stale", "consistent", "token", "pretty"})
@@ -46,18 +45,18 @@ class ReadResult(msgspec.Struct):
     query: tuple[str, dict[str, Any], Any] | None = None
     """Set if the response can be cached: the query's name and parameters, and its result before local filtering."""
 
-    def decode(self, kind: type[T]) -> T:
+    def decode[T](self, kind: type[T]) -> T:
         """Return the value as a model type."""
         return msgspec.convert(self.raw, kind, from_attributes=False)
 
-    def rows(self, kind: type[T]) -> list[T]:
+    def rows[T](self, kind: type[T]) -> list[T]:
         """Return the value as a new list of model values."""
         if self.raw and type(self.raw[0]) is kind:
             return list(self.raw)
         rows: list[T] = self.decode(cast(Any, list)[kind])
         return rows
 
-    def optional(self, kind: type[T]) -> T | None:
+    def optional[T](self, kind: type[T]) -> T | None:
         """Return the value as a model type, or None."""
         return self.raw if self.raw is None or type(self.raw) is kind else self.decode(kind)
 
@@ -178,7 +177,7 @@ async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
     return await location_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
-def nearest(origin: Location | None, locate: Callable[[T], Location]) -> Callable[[T], Any] | None:
+def nearest[T](origin: Location | None, locate: Callable[[T], Location]) -> Callable[[T], Any] | None:
     """Return the sort key for ``?near=``: that node's rows first, then its zone, its region, and the rest."""
     return None if origin is None else lambda row: distance(origin, locate(row))
 
@@ -193,7 +192,7 @@ def query_response(result: ReadResult, value: Any) -> web.Response:
     return json_response(value, headers=result.headers)
 
 
-async def rows_response(
+async def rows_response[T](
     ctx: Context,
     request: web.Request,
     result: ReadResult,

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -20,12 +19,11 @@ from node.errors import NodeError, NoPath
 from node.multicluster.federation.api import datacenters
 from raftstate.model.rows.link import Link
 
-T = TypeVar("T")
 TIMEOUT_S = 3.0
 
 
 @dataclass
-class SharedResults(Generic[T]):
+class SharedResults[T]:
     """The results of one read, by datacenter."""
 
     results: dict[str, T] = field(default_factory=dict)
@@ -33,7 +31,7 @@ class SharedResults(Generic[T]):
     """The error of each datacenter that could not be read. Those known to have another primary are omitted."""
 
 
-async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> SharedResults[T]:
+async def read_shared[T](ctx: Context, read: Callable[[Context], Awaitable[T]]) -> SharedResults[T]:
     """Run ``read`` with the request's token in each other datacenter that has the same primary. Raises NodeError."""
     shared = SharedResults[T]()
     names = [name for name in await datacenters(ctx.home.unfiltered, ctx.home.datacenter) if name != ctx.datacenter]

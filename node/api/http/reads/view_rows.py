@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter, itemgetter
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -16,7 +16,6 @@ from node.backend.state_reads.views import canonical
 from raftstate.model.rows.catalog import CatalogService, Check, InstanceHealth, Node
 from raftstate.model.rows.intention import Intention
 
-T = TypeVar("T")
 Order = tuple[Any, Callable[[Any], Any]]
 """The type of a row, and its sort key."""
 
@@ -59,12 +58,12 @@ async def view_rows(view: View, large: LargeResults) -> tuple[list[Any], int]:
     return version.rows, version.index
 
 
-def typed_rows(rows: Sequence[Any], kind: type[T]) -> Sequence[T]:
+def typed_rows[T](rows: Sequence[Any], kind: type[T]) -> Sequence[T]:
     """Return rows as model values, which they may be already."""
     return rows if not rows or type(rows[0]) is kind else msgspec.convert(rows, cast(Any, list)[kind])
 
 
-async def sorted_rows(rows: Sequence[Any], kind: type[T], key: Callable[[T], Any]) -> list[T]:
+async def sorted_rows[T](rows: Sequence[Any], kind: type[T], key: Callable[[T], Any]) -> list[T]:
     """Return rows as model values in a stable order. The keys are computed in slices."""
     keyed = [(key(row), row) async for batch in batches(rows) for row in typed_rows(batch, kind)]
     keyed.sort(key=itemgetter(0))

@@ -145,7 +145,7 @@ def _registered_name(body: bytes) -> str:
     """Return the name of the service, check or node in a registration, or an empty string."""
     try:
         value = msgspec.json.decode(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     names = (
         json_field(json_field(value, "service"), "service"),

@@ -51,7 +51,7 @@ def denied_objects(route: str, params: Mapping[str, str], query: Mapping[str, st
         return list(filter(None, [_id("intention", *names)]))
     try:
         value = msgspec.json.decode(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return list(filter(None, _in_body(route, params["node"], value)))
 

@@ -55,7 +55,7 @@ class Pipeline:
                     await load_filter_parser()
                 response = await self._dispatch(endpoint, request, secret)
                 response = await apply_format(request, response)
-            except (Parked, ConnectionError, TimeoutError):
+            except Parked, ConnectionError, TimeoutError:
                 raise
             except Exception as error:  # noqa: BLE001 - every error gets a response
                 response = error_response(request, error)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
@@ -15,7 +15,6 @@ from raftstate.model.rows.kubernetes import KubernetesCluster, ServiceSummary, r
 from raftstate.model.values.pod_identity import is_pod_identity, mesh_name, own_identity, parse_account
 
 _HOSTNAME = re.compile(r"([a-z0-9-]+)\.([a-z0-9-]+)(\.svc(\.[a-z0-9.-]*)?)?")
-T = TypeVar("T")
 
 
 async def identity_of(ctx: Context, reference: str) -> str:
@@ -79,5 +78,5 @@ def _resolve(clusters: list[KubernetesCluster], reference: str) -> str:
         raise BadRequest(str(error)) from None
 
 
-async def _rows(ctx: Context, query: str, kind: type[list[T]]) -> list[T]:
+async def _rows[T](ctx: Context, query: str, kind: type[list[T]]) -> list[T]:
     return (await ctx.backend.query(query, {})).decode(kind)

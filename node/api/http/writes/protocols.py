@@ -170,7 +170,7 @@ def _splits_http(entries: Entries, name: str) -> bool:
     """Whether a name has an HTTP protocol through its splitter's targets."""
     try:
         plan = compile_plan(name, lambda *key: entries.get(key), "", at_gateway=True, budget=Budget(SPLITS_MAX))
-    except (BadEntry, OverBudget):
+    except BadEntry, OverBudget:
         return False
     return plan.protocol in HTTP_PROTOCOLS
 

@@ -80,7 +80,7 @@ async def revoked_instances(ctx: Context, body: RevocationBody) -> list[CatalogS
     """Return the readable instances that have the revoked ID; none if that cannot be determined."""
     try:
         result = await ctx.backend.query("catalog.services_by_id", {"id": body.value})
-    except (NodeError, TimeoutError):
+    except NodeError, TimeoutError:
         return []
     return [row for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
 
@@ -96,7 +96,7 @@ async def is_registered(ctx: Context, body: RevocationBody) -> bool:
         found = await resolved(f"{body.service}:{body.value}" if body.service else body.value)
         if body.kind == "instance" and not found.get("Instance") and "Error" not in found:
             found = await resolved(f"{body.value}:{body.value}")  # an instance may be named like its service
-    except (NodeError, TimeoutError):
+    except NodeError, TimeoutError:
         return True  # the revocation succeeded regardless
     return "Error" in found or (found["Exists"] and bool(found["Instance"]) == (body.kind == "instance"))
 

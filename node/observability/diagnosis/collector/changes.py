@@ -49,7 +49,7 @@ async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.E
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return msgspec.convert(await call_operator(collector.unfiltered, query), h.Entries).entries
-    except (NodeError, TimeoutError):
+    except NodeError, TimeoutError:
         return []
 
 

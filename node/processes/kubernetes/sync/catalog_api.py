@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -33,7 +32,6 @@ TIMEOUT_S = 30
 WAIT_S = 60
 PAUSE_S = 0.2
 """The minimum time between two requests of a watch."""
-T = TypeVar("T")
 
 
 class Catalog:
@@ -54,7 +52,7 @@ class Catalog:
             raise error_for(response.status, content, response.headers.get(REASON_HEADER))
         return content, int(response.headers.get("X-Consul-Index", 0))
 
-    async def get(self, read: Read[object], kind: type[T], **params: str) -> tuple[T, int]:
+    async def get[T](self, read: Read[object], kind: type[T], **params: str) -> tuple[T, int]:
         """Return a decoded result and its index."""
         content, index = await self._request("GET", read.path, None, dict(read.params) | params)
         try:
@@ -95,7 +93,7 @@ async def connect(api: ApiClient) -> AsyncIterator[Catalog]:
         yield Catalog(session)
 
 
-class Watch(Generic[T]):
+class Watch[T]:
     """The latest result of a blocking query. ``on_change`` is called after it changes, fails or recovers."""
 
     def __init__(self, catalog: Catalog, read: Read[object], kind: type[T], on_change: Callable[[], None]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import UNSET
 
@@ -21,7 +21,6 @@ from raftstate.model.values.pods import CLUSTER_META, NAMESPACE_META, POD_META, 
 from raftstate.model.wire import Wire
 
 TAG = "k8s"
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -108,7 +107,7 @@ def claim_of(
     annotations = Annotations(service.metadata.annotations)
     mistakes = list[str]()
 
-    def setting(read: Callable[[], T], kept: Callable[[Instance], T], default: T | None = None) -> T:
+    def setting[T](read: Callable[[], T], kept: Callable[[Instance], T], default: T | None = None) -> T:
         try:
             return read()
         except Invalid as error:

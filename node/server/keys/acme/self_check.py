@@ -49,7 +49,7 @@ async def _challenge_problem(challenge: AcmeChallenge, kind: str) -> str:
                 is_served = await probe(address, challenge)
         except ssl.SSLError:
             is_served = False
-        except (OSError, TimeoutError, EOFError):
+        except OSError, TimeoutError, EOFError:
             unreachable.append(host_port(address, port))
             continue
         if not is_served:

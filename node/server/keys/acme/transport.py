@@ -49,7 +49,7 @@ class Response:
         """The body as a JSON object; empty if it is not one."""
         try:
             document = json.loads(self.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return {}
         return document if isinstance(document, dict) else {}
 

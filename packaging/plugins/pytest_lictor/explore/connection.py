@@ -69,7 +69,7 @@ class Connection:
             await self._relay()
         except Close:
             pass
-        except (Reset, OSError):
+        except Reset, OSError:
             reset(self._app)
         finally:
             self._record_end()

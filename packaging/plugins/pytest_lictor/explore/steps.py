@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TypeVar
 
 from pytest_lictor.explore.baseline import Calls
 from pytest_lictor.explore.calls import Faults, Injection, RecordedCall
@@ -78,5 +77,4 @@ class Trial:
         return is_sent_again and count(self.calls) > count(self.parent)
 
 
-T = TypeVar("T")
-Steps = Generator[Step, Outcome, T]
+type Steps[T] = Generator[Step, Outcome, T]

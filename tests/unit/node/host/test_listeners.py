@@ -48,7 +48,7 @@ class Start:
     def connects(self, ip: str = "127.0.0.1") -> bool:
         try:
             self.stack.enter_context(socket.create_connection((ip, self.port)))
-        except (ConnectionRefusedError, ConnectionResetError):
+        except ConnectionRefusedError, ConnectionResetError:
             return False
         return True
 

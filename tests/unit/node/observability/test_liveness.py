@@ -26,7 +26,7 @@ def test_with_a_leader_its_checks_decide() -> None:
     ],
 )
 def test_without_a_leader_only_probes_count(results: str, states: str, outage: str) -> None:
-    probes = list(map(probe, "abc", ["electing", *results.split()]))
+    probes = list(map(probe, "abc", ["electing", *results.split()], strict=False))
     verdict = Verdict("a", frozenset("abx"), "no leader yet", probes)
     assert list(map(verdict.state_of, "abcxy")) == ["alive", *states.split(), "unknown", "unknown"]
     assert verdict.outage == outage

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 from aiohttp import web
@@ -86,12 +86,8 @@ def id_from_path(request: web.Request, what: str) -> str:
     return uuid_of(provided, f"Invalid {what} ID")
 
 
-Row = TypeVar("Row")
-Body = TypeVar("Body")
-
-
 @dataclass(frozen=True)
-class ObjectType(Generic[Row, Body]):
+class ObjectType[Row, Body]:
     """One kind of ACL object, such as roles, and its endpoints."""
 
     what: str

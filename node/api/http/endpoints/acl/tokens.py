@@ -311,7 +311,7 @@ def _expiration(body: TokenBody) -> str:
     elif body.expiration_time and not body.expiration_time.startswith("0001-"):
         try:
             ttl_s = (datetime.datetime.fromisoformat(body.expiration_time) - now).total_seconds()
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise BadRequest("ExpirationTime must be an RFC 3339 time, such as 2030-01-01T00:00:00Z") from None
     else:
         return ""

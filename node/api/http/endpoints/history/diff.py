@@ -48,7 +48,7 @@ def _json_lines(path: str, old: Any, new: Any) -> list[str]:
         return []
     try:
         before, after = (flatten({path: json.loads(text)}) for text in (old, new))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     names = (name for name in {**before, **after} if not is_identical(before.get(name), after.get(name)))
     lines = (line for name in names for line in _value(_excerpt(name), before.get(name), after.get(name)))

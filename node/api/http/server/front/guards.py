@@ -9,7 +9,6 @@ import resource
 from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -102,10 +101,7 @@ def client_of(address: str) -> tuple[str, bool]:
     return str(ip), ip.is_loopback
 
 
-C = TypeVar("C")
-
-
-class Deadlines(Generic[C]):
+class Deadlines[C]:
     """A queue of connection deadlines. All have the same timeout, so they expire in the order they were added."""
 
     def __init__(self, timeout_s: float, on_expired: Callable[[C], None]) -> None:

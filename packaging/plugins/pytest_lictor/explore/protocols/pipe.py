@@ -39,7 +39,7 @@ class Pipe:
             data = await self._source.read(_CHUNK_BYTES)
             if not data:
                 raise EOFError
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self.ended_at = min(self.ended_at, time.monotonic())
             raise
         self.has_received = True

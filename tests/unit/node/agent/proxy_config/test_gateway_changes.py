@@ -144,7 +144,7 @@ async def test_a_gateway_follows_the_destinations_under_its_wildcards_that_it_do
 
     async with serving(tmp_path) as node, streaming(node, "terminating-gateway") as stream:
         hosts = {"sites": "*.example.com", "admin": "admin.example.com", "elsewhere": "admin.example.org"}
-        await stream.write(*map(destination, hosts, hosts.values()))
+        await stream.write(*map(destination, hosts, hosts.values(), strict=False))
         await stream.write(entry("terminating-gateway", "edge", Services=[{"Name": "sites"}]))
         await stream.until(owners)
         assert owners() == {"sites": [("admin", 0)]}

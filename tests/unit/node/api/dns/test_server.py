@@ -384,7 +384,7 @@ def test_any_name_gets_a_reply(name: str, kind: str) -> None:
     zone = Zone(Nobody(), "dc1", ["consul"])
     try:
         request = DNSRecord.parse(DNSRecord.question(f"{name}.consul", kind).pack())
-    except (UnicodeError, ValueError):
+    except UnicodeError, ValueError:
         return
     reply = asyncio.run(zone.answer(request, udp=True))
     assert DNSRecord.parse(reply).header.rcode in (RCODE.NXDOMAIN, RCODE.NOERROR, RCODE.REFUSED)

@@ -27,7 +27,7 @@ def methods(monkeypatch: pytest.MonkeyPatch) -> Methods:
     monkeypatch.setattr(transfer, "STALL_S", STALL_S)
     monkeypatch.setattr("node.backend.rpc.server.UPLOAD_KEEPALIVE_S", STALL_S / 15)
 
-    async def save(call: Call) -> AsyncGenerator[bytes, None]:
+    async def save(call: Call) -> AsyncGenerator[bytes]:
         await asyncio.sleep(2 * STALL_S)
         for _ in range(2 * STREAM_ITEMS_MAX):
             yield b"x"
@@ -90,7 +90,7 @@ class Source:
     def __init__(self) -> None:
         self.produced, self.is_closed = 0, False
 
-    async def chunks(self, call: Call | None = None) -> AsyncGenerator[bytes, None]:
+    async def chunks(self, call: Call | None = None) -> AsyncGenerator[bytes]:
         try:
             while self.produced < self.SIZE:
                 self.produced += len(CHUNK)

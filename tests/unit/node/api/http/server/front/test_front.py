@@ -28,7 +28,7 @@ async def ask(port: int, request: bytes, times: int = 1) -> list[RawAnswer]:
                 while len(answers) < times:
                     client.send(request)
                     answers.append(await client.answer())
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 assert answers, request
     return answers
 
