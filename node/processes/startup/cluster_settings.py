@@ -39,6 +39,8 @@ from raftstate.state.commands import SetClusterSetting
 
 log = logging.getLogger("lictor.configuration")
 _IF_DAMAGED = "Make sure that this node reaches its servers. Until then, only its own settings and policies apply"
+_UNKNOWN = "(unknown)"
+"""Stands for a published value while it changes. After an interruption, any value is new, even the former one."""
 
 
 class SettingsFollower:
@@ -136,9 +138,13 @@ class SettingsFollower:
         own = self._own
         if self._offered:  # at a server's first start, nothing has changed
             await self._follow(backend, apply)
-            for row in offers(self._installation.local, self._offered, self.settings):
+            for row in list(offers(self._installation.local, self._offered, self.settings)):
+                await self._save_offered(self._offered | {row.name: _UNKNOWN})
                 (await backend.apply(SetClusterSetting(row))).unwrap()
                 log.warning("%s has changed on this server, and is now %s in the cluster", row.name, row.field_value)
             await self._follow(backend, apply)
-        await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(own))
-        self._offered = own
+        await self._save_offered(own)
+
+    async def _save_offered(self, values: dict[str, str]) -> None:
+        await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(values))
+        self._offered = values

@@ -1,0 +1,61 @@
+"""A server publishes the changes in its configuration."""
+
+import asyncio
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from node.backend.interface import QueryResult
+from node.host.directory import StateDirectory
+from node.processes.startup.cluster_settings import SettingsFollower
+from node.processes.startup.installation import ClusterFile
+from raftstate.model.rows.cluster_settings import ClusterSettings
+from tests.support.promises import eventually
+
+POLICY = "cluster.default_intention_policy"
+SERVER = '[nodes.s]\nrole = "server"\nadvertise_address = "192.0.2.1"\n'
+
+
+class Cluster:
+    """Stores settings. Unless it `responds`, the server never learns that a write has succeeded."""
+
+    def __init__(self) -> None:
+        self.rows = {}
+        self.responds = True
+
+    async def query(self, name, params) -> QueryResult:
+        return QueryResult(1, True, 0, ClusterSettings(rows=tuple(self.rows.values()), is_adopted=True))
+
+    async def apply(self, command):
+        self.rows[command.setting.name] = command.setting
+        if not self.responds:
+            await asyncio.Future()
+        return Mock()
+
+
+@pytest.mark.parametrize("responds", [True, False], ids=["finished", "interrupted"])
+async def test_a_change_can_be_taken_back(tmp_path: Path, responds: bool) -> None:
+    cluster = Cluster()
+    file = tmp_path / "cluster.toml"
+
+    async def run_server(policy: str, is_done) -> None:
+        file.write_text(f'[cluster]\ndefault_intention_policy = "{policy}"\n{SERVER}')
+        installation = ClusterFile(file, "s")
+        local = installation.local
+        local.node.data_dir.mkdir(parents=True, exist_ok=True)
+        saved = StateDirectory(local.node.data_dir).offered_settings
+        running = asyncio.create_task(SettingsFollower(local.cluster, local.node, installation).run(cluster, Mock()))
+        try:
+            await eventually(lambda: saved.exists() and is_done(saved.read_text()))
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+
+    await run_server("deny", lambda saved: True)
+    cluster.responds = responds
+    await run_server("allow", lambda saved: f'"{POLICY}":"allow"' in saved if responds else cluster.rows)
+    assert cluster.rows[POLICY].field_value == "allow"
+    cluster.responds = True
+    await run_server("deny", lambda saved: f'"{POLICY}":"deny"' in saved)
+    assert cluster.rows[POLICY].field_value == "deny"
