@@ -64,7 +64,7 @@ class Tasks(tasks.Tasks):
 def stream_handler(serve: StreamServer) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]:
     """Return a callback for `asyncio.start_server` that serves each connection in a task, and then closes it.
 
-    If asyncio starts the task itself, Python 3.11.7 and some later versions report its cancellation as an error.
+    If asyncio starts the task itself, nothing closes the connection when the task ends.
     """
     connections = Tasks("connections")
 

@@ -23,6 +23,7 @@ jobs:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        python: ["3.15"]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
@@ -31,11 +32,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version-file: .python-version
+          python-version: ${{ matrix.python }}
       - run: packaging/release wheel
       - uses: actions/upload-artifact@v7
         with:
-          name: wheel-${{ matrix.runner }}
+          name: wheel-${{ matrix.python }}-${{ matrix.runner }}
           path: dist/release/
           if-no-files-found: error
 

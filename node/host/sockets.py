@@ -12,8 +12,6 @@ from node.host.host_socket import socket_address
 from raftstate.model.values.address import host_port, is_ip
 
 ANY_IPV4 = "0.0.0.0"
-IP_PKTINFO = 8
-"""Python has this constant from 3.12 on."""
 BACKLOG = 1024
 DATAGRAM_BUFFER_BYTES = 512 * 1024
 """Room for about 1,200 waiting DNS queries. The default of ``net.core.rmem_max`` cuts that to 500."""
@@ -68,7 +66,7 @@ def prepare_for_queries(sock: socket.socket) -> None:
     if ip == "::":
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     elif ip == ANY_IPV4:
-        sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
 
 
 class Owner(NamedTuple):

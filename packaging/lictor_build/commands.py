@@ -89,16 +89,12 @@ def record_commit(root: Path) -> None:
 
 
 class BuildPy(build_py):
-    """Adds the startup files, and records the commit in a wheel. An editable install asks git instead.
-
-    Python 3.15 and later read ``lictor.start`` in place of the import in ``lictor.pth`` (PEP 829).
-    """
+    """Adds the startup file (PEP 829), and records the commit in a wheel. An editable install asks git instead."""
 
     def run(self) -> None:
         super().run()
         directory = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
-        for name in ("lictor.pth", "lictor.start"):
-            shutil.copy(LAUNCHER / name, directory)
+        shutil.copy(LAUNCHER / "lictor.start", directory)
         if not self.editable_mode:
             record_commit(Path(self.build_lib))
 

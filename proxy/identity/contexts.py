@@ -16,20 +16,20 @@ import math
 import ssl
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from proxy.errors import BadCertificate, BadConfiguration
+from proxy.identity.key_exchange import restrict_groups
 from proxy.identity.peer import Revoked, TrustBundle, Validity, check_peer, check_trusted, identity_of
 from proxy.identity.renewal import Prover, proven_identity
 from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
 from proxy.mux import ALPN
 from proxy.net.memory_file import memory_file
-from proxy.net.peer_chains import sent_chain
 from raftstate.model.rows.certificates import Leaf
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.values.clusters import describe_cluster
@@ -206,8 +206,6 @@ def _context(
         context.num_tickets = 1  # each resumed connection gets a new ticket
     _prefer_aes_128(context)
     if groups:
-        from proxy.identity.key_exchange import restrict_groups  # imported late: few sidecars need ctypes
-
         restrict_groups(context, groups)
     context.load_verify_locations(cadata="\n".join(roots_pem))
     context.load_cert_chain(path)
@@ -216,14 +214,13 @@ def _context(
     return context
 
 
-def _prefer_aes_128(context: Any) -> None:
-    """Prefer AES-128 among the cipher suites that OpenSSL's configuration allows (Python 3.15 and later).
+def _prefer_aes_128(context: ssl.SSLContext) -> None:
+    """Prefer AES-128 among the cipher suites that OpenSSL's configuration allows.
 
     It uses less CPU than AES-256, OpenSSL's default.
     """
-    if hasattr(context, "set_ciphersuites"):
-        suites = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
-        context.set_ciphersuites(":".join(sorted(suites, key=lambda name: "AES_128_GCM" not in name)))
+    suites = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
+    context.set_ciphersuites(":".join(sorted(suites, key=lambda name: "AES_128_GCM" not in name)))
 
 
 def handshake_result(
@@ -243,7 +240,7 @@ def handshake_result(
             raise BadCertificate("wrong-identity", "the resumed session is not the one that was offered")
         chain = tuple(original_chain)
     else:
-        chain = (der, *sent_chain(ssl_object)[1:])
+        chain = (der, *ssl_object.get_unverified_chain()[1:])
     return HandshakeResult(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)
 
 

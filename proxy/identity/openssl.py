@@ -9,13 +9,8 @@ import sys
 from typing import Any
 
 
-def is_callable() -> bool:
-    """Return whether OpenSSL can be called directly. It cannot if it is linked into Python, as in uv's builds."""
-    return _library() is not None
-
-
 def control(context: ssl.SSLContext, command: int, size: int = 0, data: bytes | None = None) -> int:
-    """Run a command and return its result; 0 if OpenSSL cannot be called directly."""
+    """Run a command and return its result; 0 if OpenSSL cannot be called directly, as in uv's builds of Python."""
     library = _library()
     if library is None:
         return 0

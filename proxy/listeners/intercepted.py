@@ -11,7 +11,6 @@ import msgspec
 SO_ORIGINAL_DST: Final = 80
 """From ``linux/netfilter_ipv4.h``. ``IP6T_SO_ORIGINAL_DST`` has the same number."""
 _IPV6_TRANSPARENT: Final = 75
-_IP_PKTINFO: Final = 8
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """The prefix of an IPv4-mapped IPv6 address."""
 
@@ -33,7 +32,7 @@ def make_transparent(sock: socket.socket) -> None:
     level = socket.IPPROTO_IPV6 if ipv6 else socket.IPPROTO_IP
     sock.setsockopt(level, _IPV6_TRANSPARENT if ipv6 else socket.IP_TRANSPARENT, 1)
     if sock.type == socket.SOCK_DGRAM:
-        sock.setsockopt(level, socket.IPV6_RECVPKTINFO if ipv6 else _IP_PKTINFO, 1)
+        sock.setsockopt(level, socket.IPV6_RECVPKTINFO if ipv6 else socket.IP_PKTINFO, 1)
 
 
 def is_transparent(sock: socket.socket) -> bool:

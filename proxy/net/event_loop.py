@@ -118,7 +118,7 @@ class Selector(selectors.BaseSelector):
 
 
 class _KeyMap(Mapping[Any, selectors.SelectorKey]):
-    """The selector's keys by file object or descriptor. asyncio uses this mapping in Python 3.13 and later."""
+    """The selector's keys by file object or descriptor. asyncio uses this mapping."""
 
     def __init__(self, selector: Selector) -> None:
         self._selector = selector

@@ -177,7 +177,7 @@ class Poller:
                 self._epoll.unregister(fd)
 
     def now(self) -> float:
-        """Return the loop's time. Asking for the running loop would be a system call in CPython 3.11."""
+        """Return the loop's time."""
         if self._wait_state is not None:
             return monotonic()
         loop = self._loop

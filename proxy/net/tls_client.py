@@ -19,8 +19,7 @@ def tls_client_context() -> ssl.SSLContext:
 def context_without_cas() -> ssl.SSLContext:
     """Return a context that trusts no CA yet.
 
-    ``ssl.create_default_context`` differs between Python versions. From 3.13 on it rejects certificates without an
-    authority key identifier, and before that it does not accept an intermediate certificate as a trust anchor.
+    ``ssl.create_default_context`` would reject certificates without an authority key identifier.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

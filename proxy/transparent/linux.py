@@ -1,4 +1,4 @@
-"""The Linux system calls for namespaces and capabilities that Python 3.11 does not wrap. All raise OSError."""
+"""The Linux system calls for namespaces and capabilities that Python does not wrap. All raise OSError."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ import fcntl
 import os
 import signal
 
-CLONE_NEWNS = 0x00020000
-CLONE_NEWUSER = 0x10000000
-CLONE_NEWNET = 0x40000000
 MS_BIND = 0x1000
 _MNT_DETACH = 2
 _NS_GET_USERNS = 0xB701
@@ -37,20 +34,10 @@ def _prctl(option: int, first: int, second: int = 0) -> None:
     _check(_libc.prctl(option, *map(ctypes.c_ulong, (first, second, 0, 0))))
 
 
-def unshare(flags: int) -> None:
-    """Move this process into new namespaces."""
-    _check(_libc.unshare(flags))
-
-
-def setns(descriptor: int, kind: int) -> None:
-    """Move this process, which must have one thread, into an existing namespace."""
-    _check(_libc.setns(descriptor, kind))
-
-
 def is_network_namespace(descriptor: int) -> bool:
     """Return whether an open file is a network namespace."""
     try:
-        return fcntl.ioctl(descriptor, _NS_GET_NSTYPE) == CLONE_NEWNET
+        return fcntl.ioctl(descriptor, _NS_GET_NSTYPE) == os.CLONE_NEWNET
     except OSError:
         return False
 

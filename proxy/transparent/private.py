@@ -15,7 +15,7 @@ from proxy.transparent.errors import NamespaceError
 
 ALTERNATIVE = "Without user namespaces, use lictor connect redirect-traffic (needs root), or declare upstreams"
 KILL_TIMEOUT_S = 5.0
-_KINDS = {"user": linux.CLONE_NEWUSER, "net": linux.CLONE_NEWNET, "mnt": linux.CLONE_NEWNS}
+_KINDS = {"user": os.CLONE_NEWUSER, "net": os.CLONE_NEWNET, "mnt": os.CLONE_NEWNS}
 
 
 def create(pass_tcp: tuple[int, ...], address: str) -> network.Intercepted:
@@ -29,7 +29,7 @@ def create(pass_tcp: tuple[int, ...], address: str) -> network.Intercepted:
     own = [*network.own_addresses(host_v4 + host_v6, address), *advertised]
     try:
         user_namespace.create()
-        linux.unshare(linux.CLONE_NEWNET | linux.CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNET | os.CLONE_NEWNS)
     except OSError as error:
         raise NamespaceError(f"cannot create a user namespace: {why_forbidden(error)}. {ALTERNATIVE}") from None
     try:
@@ -79,7 +79,7 @@ class PrivateNamespaces:
         directory = os.getcwd()
         capabilities = user_namespace.app_capabilities()
         for name, kind in _KINDS.items():
-            linux.setns(self._descriptors[name], kind)
+            os.setns(self._descriptors[name], kind)
         with suppress(OSError):  # as with sudo -u, the user may be unable to access it
             os.chdir(directory)
         linux.drop_capabilities_on_exec(keep=capabilities)

@@ -169,9 +169,9 @@ def enter(namespace: int, name: str) -> None:
     """Move this process into a network namespace, through its user namespace if necessary. Raises UserFacingError."""
     try:
         try:
-            linux.setns(namespace, linux.CLONE_NEWNET)
+            os.setns(namespace, os.CLONE_NEWNET)
         except PermissionError:
-            linux.setns(linux.owning_user_namespace(namespace), linux.CLONE_NEWUSER)
-            linux.setns(namespace, linux.CLONE_NEWNET)
+            os.setns(linux.owning_user_namespace(namespace), os.CLONE_NEWUSER)
+            os.setns(namespace, os.CLONE_NEWNET)
     except OSError:
         raise NamespaceError(f"cannot enter {name}: run the sidecar as its owner, or as root") from None

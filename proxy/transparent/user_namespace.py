@@ -45,7 +45,7 @@ def create() -> None:
     if app_capabilities():
         _unshare_with_all_ids()
     else:
-        linux.unshare(linux.CLONE_NEWUSER)
+        os.unshare(os.CLONE_NEWUSER)
     if not Path("/proc/self/gid_map").read_text():
         Path("/proc/self/setgroups").write_text("deny")
         Path("/proc/self/gid_map").write_text(f"{gid} {gid} 1")
@@ -68,7 +68,7 @@ def _unshare_with_all_ids() -> None:
         finally:
             os._exit(0)
     try:
-        linux.unshare(linux.CLONE_NEWUSER)
+        os.unshare(os.CLONE_NEWUSER)
     finally:
         os.close(unshared)
         os.close(notify)

@@ -167,7 +167,7 @@ def _without_duplicates(value: Any, at: str) -> Any:
 
 
 def _error_position(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
-    """Move a trailing comma error to the closing bracket; Python 3.13 and later report it at the comma."""
+    """Move a trailing comma error to the closing bracket. Python reports it at the comma."""
     after = text[error.pos + 1 :].lstrip()
     if text[error.pos : error.pos + 1] == "," and after[:1] in ("}", "]"):
         return json.JSONDecodeError(error.msg, text, len(text) - len(after))

@@ -7,6 +7,7 @@ copy. A server can miss the gossip about a removal, and any server can become th
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import cached_property
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -22,16 +23,16 @@ class Members:
 
     def __init__(self, servers: Iterable[ApiClient]) -> None:
         self._servers = servers
-        self._lists: dict[ApiClient, dict[str, int]] | None = None
-        """Not a ``cached_property``, whose lock in Python 3.11 makes the instances in other threads wait too."""
+
+    @cached_property
+    def _lists(self) -> dict[ApiClient, dict[str, int]]:
+        return _member_lists(self._servers)
 
     def prune(self, names: Collection[str]) -> set[str]:
         """Remove these members from each server that responds, unless one of the servers sees them alive.
 
         Return the names that a server still listed. Raises UserFacingError.
         """
-        if self._lists is None:
-            self._lists = _member_lists(self._servers)
         lists = self._lists
         listed = {name for name in names if any(name in statuses for statuses in lists.values())}
         alive = {name for name in listed if any(statuses.get(name) == MEMBER_ALIVE for statuses in lists.values())}

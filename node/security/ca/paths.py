@@ -16,7 +16,6 @@ from node.errors import Refused
 from node.host.x509 import key_pem
 from node.security.ca.bundles import Chain, to_pem
 from proxy.net.memory_file import memory_file
-from proxy.net.peer_chains import verified_chain
 
 
 class InvalidPath(Refused):
@@ -50,7 +49,7 @@ def build_path(
             side.do_handshake()
     except ssl.SSLError as error:
         raise InvalidPath(getattr(error, "verify_message", None) or error.reason or str(error)) from None
-    return [x509.load_der_x509_certificate(der) for der in verified_chain(client)[1:]]
+    return [x509.load_der_x509_certificate(der) for der in client.get_verified_chain()[1:]]
 
 
 def _context(protocol: int, identity: bytes, anchor: x509.Certificate) -> ssl.SSLContext:

@@ -14,7 +14,6 @@ import time
 from typing import Any
 
 from node.errors import PkiError
-from proxy.net.peer_chains import verified_chain
 
 EXPIRED = "its certificate has expired"
 _X509_V_FLAG_NO_CHECK_TIME = 0x200000
@@ -31,7 +30,7 @@ def defer_date_checks(context: ssl.SSLContext) -> None:
 
 def require_unexpired(ssl_object: Any) -> None:
     """Raise CertificateExpired unless the peer's certificate and its intermediates are unexpired."""
-    chain = verified_chain(ssl_object)
+    chain = ssl_object.get_verified_chain()
     if not chain:
         raise CertificateExpired(EXPIRED)
     leaf_end_s = ssl.cert_time_to_seconds(ssl_object.getpeercert()["notAfter"])
@@ -41,7 +40,7 @@ def require_unexpired(ssl_object: Any) -> None:
 
 def trust_anchor(ssl_object: Any) -> str:
     """Return the CA that has verified the peer, in PEM format."""
-    return ssl.DER_cert_to_PEM_cert(verified_chain(ssl_object)[-1])
+    return ssl.DER_cert_to_PEM_cert(ssl_object.get_verified_chain()[-1])
 
 
 def _end_s(der: bytes) -> float:

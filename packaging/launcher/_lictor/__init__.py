@@ -61,7 +61,7 @@ class _Fallback:
 
 
 def on_startup() -> None:
-    """Run by ``lictor.pth``, possibly twice. Lictor starts its own processes with ``python -X lictor``."""
+    """Run by ``lictor.start``, possibly twice. Lictor starts its own processes with ``python -X lictor``."""
     if _Fallback not in sys.meta_path:
         sys.meta_path.append(_Fallback)
     if "lictor" in sys._xoptions:
@@ -70,7 +70,7 @@ def on_startup() -> None:
 
 def _enter() -> None:
     if _Fallback not in sys.meta_path:
-        # After ``pip install --target``, Python does not read lictor.pth, and child processes need the path.
+        # After ``pip install --target``, Python does not read lictor.start, and child processes need the path.
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), _root())))
     _prefer_lictor()
 

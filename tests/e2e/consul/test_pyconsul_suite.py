@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.downloads import download
-from tests.support.system.archives import unpack
 from tests.support.system.hosts import require_hosts
 
 pytestmark = pytest.mark.external
@@ -33,7 +32,7 @@ def test_py_consuls_own_tests_pass(tmp_path: Path) -> None:
     download([sys.executable, "-m", "pip", *flags, "--dest", tmp_path, released], tmp_path)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as opened:
-        unpack(opened, tmp_path)
+        opened.extractall(tmp_path)
     suite = archive.with_name(archive.name.removesuffix(".tar.gz"))
     shutil.copy(REPOSITORY / "tests/support/consul/pyconsul_conftest.py", suite / "conftest.py")
     options = ("-q", "-p", "no:cacheprovider", "-p", "no:xdist", "-o", "asyncio_mode=auto", "-o", "addopts=")

@@ -14,7 +14,6 @@ from tests.support.nodes.agent_process import LICTOR
 from tests.support.nodes.released import PREVIOUS
 from tests.support.nodes.released_data import FOLDER, Site
 from tests.support.promises import wait_until
-from tests.support.system.archives import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +36,7 @@ def losses(old: Any, new: Any, path: str = "") -> Iterator[str]:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_the_data_and_the_backup_of_a_release_open_whole(version: str, tmp_path: Path) -> None:
     with tarfile.open(FOLDER / f"{version}.tar.xz") as archive:
-        unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     answers = json.loads((tmp_path / "answers.json").read_text())
     site = Site(tmp_path)
 

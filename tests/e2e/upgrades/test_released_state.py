@@ -16,7 +16,6 @@ from typing import Any
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import Cluster, make_config
 from tests.support.promises import eventually
-from tests.support.system import archives
 
 ARCHIVE = Path(__file__).parents[2] / "data" / "state-0.1.0.tar.xz"
 
@@ -25,7 +24,7 @@ def unpack(directory: Path) -> tuple[Cluster, dict[str, Any]]:
     """A cluster that has the archive's state, at other addresses than the log says."""
     config = make_config(directory, 3, 0)
     with tarfile.open(ARCHIVE) as archive:
-        archives.unpack(archive, config.data_dir)
+        archive.extractall(config.data_dir)
     (config.tls_dir / "cluster.key").chmod(0o600)
     return Cluster(config), json.loads((config.data_dir / "facts.json").read_text())
 

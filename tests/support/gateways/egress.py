@@ -33,8 +33,7 @@ def server_tls(folder: Path, certificate: ListenerCertificate, **wants: Any) -> 
 async def serving_tls(context: ssl.SSLContext | None, handler: Handler = echo, port: int = 0) -> AsyncIterator[int]:
     """Serve on loopback, over TLS if a context is given; yield the port. On exit, wait until all connections close.
 
-    This accepts the sockets itself, because asyncio's server does not expose those that are still in a handshake. It
-    shuts them down instead of aborting their transports, which fails on Python 3.11.2 if one was closed twice.
+    This accepts the sockets itself, because asyncio's server does not expose those that are still in a handshake.
     """
     loop = asyncio.get_running_loop()
     connections: dict[socket.socket, asyncio.Task[None]] = {}

@@ -17,7 +17,6 @@ import pytest
 
 from cli.compiled import PACKAGES, ROOT
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.system.archives import unpack
 
 
 class Release(NamedTuple):
@@ -64,7 +63,7 @@ def _unpack(release: Release, directory: Path) -> None:
     if packed.returncode:
         pytest.skip(f"needs the commit {release.commit}, which this checkout lacks: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        unpack(archive, directory)
+        archive.extractall(directory)
     # Compiled once, and not by each of the processes that start together.
     subprocess.run(command(directory, "-m", "compileall", "-q", str(directory)), check=True)
 

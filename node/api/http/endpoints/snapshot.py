@@ -179,7 +179,7 @@ async def _chunk(request: web.Request) -> bytes:
     except TimeoutError:
         raise body_timeout() from None
     except (ConnectionError, asyncio.CancelledError) as error:
-        # A disconnection also cancels the handler. From Python 3.12 on, the cancellation arrives first.
+        # A disconnection also cancels the handler, and the cancellation arrives first.
         if isinstance(error, asyncio.CancelledError) and request.transport is not None:
             raise
         raise BadRequest("the client disconnected during the upload; the restore was not applied") from None

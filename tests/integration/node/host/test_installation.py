@@ -26,7 +26,6 @@ from node.host.installation import (
     install_method,
 )
 from node.version import ENVOY_VERSION_MIN, LICTOR_VERSION
-from tests.support.system.archives import unpack
 
 BUILD_FILES = (
     *("setup.py", "pyproject.toml", "README.md", ".gitattributes", "MANIFEST.in"),
@@ -82,14 +81,14 @@ def test_the_commit_is_unknown_without_git(clone: Path, monkeypatch: pytest.Monk
 def test_an_archive_of_the_repository_has_the_commit(clone: Path, tmp_path: Path) -> None:
     git(clone, "archive", "-o", str(tmp_path / "source.tar"), "HEAD")
     with tarfile.open(tmp_path / "source.tar") as archive:
-        unpack(archive, tmp_path / "source")
+        archive.extractall(tmp_path / "source")
     assert commit(tmp_path / "source") == git(clone, "rev-parse", "--short", "HEAD").strip()
 
 
 @pytest.mark.slow
 def test_the_commit_passes_through_the_sdist_into_the_wheel(clone: Path, tmp_path: Path) -> None:
     with tarfile.open(build(clone, "sdist")) as archive:
-        unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     with zipfile.ZipFile(build(tmp_path / f"lictor-{LICTOR_VERSION}", "wheel")) as wheel:
         wheel.extractall(tmp_path / "installed")
     assert commit(tmp_path / "installed/_lictor") == git(clone, "rev-parse", "HEAD")[:8]

@@ -10,7 +10,7 @@ from proxy.identity import contexts
 
 
 class Context:
-    """What Python 3.15 added to ``ssl.SSLContext``, for older versions."""
+    """A context whose suites come from OpenSSL's configuration."""
 
     def __init__(self, *suites: str) -> None:
         self.suites = list(suites)

@@ -1,4 +1,4 @@
-"""``ECDHCurves`` restricts handshakes, also on a Python whose OpenSSL cannot be called directly."""
+"""``ECDHCurves`` restricts handshakes, and shared ticket keys need direct access to OpenSSL."""
 
 from __future__ import annotations
 
@@ -14,18 +14,9 @@ from raftstate.model.proxy.sidecar import ListenerTls
 from tests.support.gateways.ingress import certificate_for
 
 
-class OlderContext(ssl.SSLContext):
-    """As before Python 3.15."""
-
-    @property
-    def set_groups(self) -> None:
-        raise AttributeError
-
-
 @pytest.fixture
 def static_openssl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(openssl, "_library", lambda: None)
-    key_exchange._single_curve.cache_clear()
     ticket_keys._warn_once.cache_clear()
 
 
@@ -51,20 +42,9 @@ def offered(client: ssl.SSLContext) -> list[str]:
 def test_only_the_listed_groups_are_offered() -> None:
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     key_exchange.restrict_groups(client, ["from-a-later-openssl", "P-384", "P-521"])
-    sets_lists = hasattr(client, "set_groups") or openssl.is_callable()
-    assert offered(client) == (["secp384r1", "secp521r1"] if sets_lists else ["secp384r1"])
+    assert offered(client) == ["secp384r1", "secp521r1"]
     with pytest.raises(BadConfiguration, match="none of the mesh entry's ECDHCurves"):
         key_exchange.restrict_groups(client, ["from-a-later-openssl"])
-
-
-def test_a_static_python_offers_one_group_and_says_so(static_openssl: None, caplog: pytest.LogCaptureFixture) -> None:
-    client = OlderContext(ssl.PROTOCOL_TLS_CLIENT)
-    for _ in range(2):
-        key_exchange.restrict_groups(client, ["X25519MLKEM768", "P-384", "P-256"])
-    assert offered(client) == ["secp384r1"]
-    assert caplog.text.count("offers only P-384") == 1
-    with pytest.raises(BadConfiguration, match=r"this build of Python 3\.\d+"):
-        key_exchange.restrict_groups(client, ["X25519MLKEM768"])
 
 
 def test_a_static_python_says_that_it_shares_no_tickets(

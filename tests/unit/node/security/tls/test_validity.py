@@ -26,8 +26,9 @@ def test_a_certificate_ends_with_itself_or_an_intermediate_but_not_with_its_root
 
     def check(*ends: datetime.datetime) -> None:
         chain = [ssl.PEM_cert_to_DER_cert(ca.leaf("node", not_after=end).cert_pem) for end in ends]
-        monkeypatch.setattr(validity, "verified_chain", lambda _: chain)
-        validity.require_unexpired(Mock(getpeercert=lambda: {"notAfter": f"{ends[0]:%b %d %H:%M:%S %Y} GMT"}))
+        peer = Mock(get_verified_chain=lambda: chain)
+        peer.getpeercert = lambda: {"notAfter": f"{ends[0]:%b %d %H:%M:%S %Y} GMT"}
+        validity.require_unexpired(peer)
 
     check(now, now, past)
     for ends in ((past, now, now), (now, past, now), ()):
