@@ -47,7 +47,7 @@ def hold(address: str) -> int:
     try:
         while response.readline():
             pass
-    except OSError, http.client.HTTPException:
+    except (OSError, http.client.HTTPException):
         pass
     print(f"ended {time.monotonic():.3f}", flush=True)
     return 0
@@ -78,7 +78,7 @@ def call_periodically(address: str) -> int:
     while True:
         try:
             call(address)
-        except OSError, http.client.HTTPException:
+        except (OSError, http.client.HTTPException):
             pass
         time.sleep(CALL_INTERVAL_S)
 
