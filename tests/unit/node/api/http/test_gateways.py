@@ -15,6 +15,7 @@ from node.observability.diagnosis.findings import CAUSES, NOTHING, Reason
 from node.observability.diagnosis.inquiry import IngressInquiry
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import serving
+from tests.support.promises import eventually
 
 CERTIFICATES = [{"Kind": "inline-certificate", "Name": "site"}]
 GATEWAY = {
@@ -248,6 +249,7 @@ async def test_a_gateway_needs_only_the_permission_for_its_own_name(tmp_path: Pa
                 assert json.loads(await stream.content.readline())["Leaf"]
                 answer = "/v1/agent/connect/answer/edge-1-sidecar-proxy"
                 assert (await ask(node, "PUT", answer, token))[0] == 200
+            await eventually(lambda: not node.agent.streams._connected)
         gone = await ask(node, "PUT", "/v1/agent/service/deregister/edge-1-sidecar-proxy", token)
         assert gone[0] == 200
 
