@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.shared import is_overridden, known, offers, shared_values, with_cluster
 from node.errors import NodeError
 from node.host.directory import StateDirectory
-from node.host.files import update_private
+from node.host.files import Unwritable, update_private
 from node.host.stored_files import read_or_set_aside
 from node.processes.startup.installation import Installation
 from node.processes.startup.servers_access import (
@@ -139,7 +140,8 @@ class SettingsFollower:
         if self._offered:  # at a server's first start, nothing has changed
             await self._follow(backend, apply)
             for row in list(offers(self._installation.local, self._offered, self.settings)):
-                await self._save_offered(self._offered | {row.name: _UNKNOWN})
+                with suppress(Unwritable):  # a full disk must not hold up a denial
+                    await self._save_offered(self._offered | {row.name: _UNKNOWN})
                 (await backend.apply(SetClusterSetting(row))).unwrap()
                 log.warning("%s has changed on this server, and is now %s in the cluster", row.name, row.field_value)
             await self._follow(backend, apply)

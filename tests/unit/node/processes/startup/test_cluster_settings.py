@@ -1,12 +1,14 @@
 """A server publishes the changes in its configuration."""
 
 import asyncio
+import errno
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from node.backend.interface import QueryResult
+from node.host import files
 from node.host.directory import StateDirectory
 from node.processes.startup.cluster_settings import SettingsFollower
 from node.processes.startup.installation import ClusterFile
@@ -34,28 +36,39 @@ class Cluster:
         return Mock()
 
 
+async def run_server(directory: Path, cluster: Cluster, policy: str, is_done) -> None:
+    file = directory / "cluster.toml"
+    file.write_text(f'[cluster]\ndefault_intention_policy = "{policy}"\n{SERVER}')
+    installation = ClusterFile(file, "s")
+    local = installation.local
+    local.node.data_dir.mkdir(parents=True, exist_ok=True)
+    saved = StateDirectory(local.node.data_dir).offered_settings
+    running = asyncio.create_task(SettingsFollower(local.cluster, local.node, installation).run(cluster, Mock()))
+    try:
+        await eventually(lambda: saved.exists() and is_done(saved.read_text()))
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+
+
 @pytest.mark.parametrize("responds", [True, False], ids=["finished", "interrupted"])
 async def test_a_change_can_be_taken_back(tmp_path: Path, responds: bool) -> None:
     cluster = Cluster()
-    file = tmp_path / "cluster.toml"
-
-    async def run_server(policy: str, is_done) -> None:
-        file.write_text(f'[cluster]\ndefault_intention_policy = "{policy}"\n{SERVER}')
-        installation = ClusterFile(file, "s")
-        local = installation.local
-        local.node.data_dir.mkdir(parents=True, exist_ok=True)
-        saved = StateDirectory(local.node.data_dir).offered_settings
-        running = asyncio.create_task(SettingsFollower(local.cluster, local.node, installation).run(cluster, Mock()))
-        try:
-            await eventually(lambda: saved.exists() and is_done(saved.read_text()))
-        finally:
-            running.cancel()
-            await asyncio.wait([running])
-
-    await run_server("deny", lambda saved: True)
+    await run_server(tmp_path, cluster, "deny", lambda saved: True)
     cluster.responds = responds
-    await run_server("allow", lambda saved: f'"{POLICY}":"allow"' in saved if responds else cluster.rows)
+    await run_server(
+        tmp_path, cluster, "allow", lambda saved: f'"{POLICY}":"allow"' in saved if responds else cluster.rows
+    )
     assert cluster.rows[POLICY].field_value == "allow"
     cluster.responds = True
-    await run_server("deny", lambda saved: f'"{POLICY}":"deny"' in saved)
+    await run_server(tmp_path, cluster, "deny", lambda saved: f'"{POLICY}":"deny"' in saved)
     assert cluster.rows[POLICY].field_value == "deny"
+
+
+async def test_a_full_disk_does_not_hold_up_a_denial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    await run_server(tmp_path, cluster, "deny", lambda saved: True)
+    await run_server(tmp_path, cluster, "allow", lambda saved: f'"{POLICY}":"allow"' in saved)
+    full = files.Unwritable(tmp_path, OSError(errno.ENOSPC, "No space left on device"))
+    monkeypatch.setattr(files, "write_private", Mock(side_effect=full))
+    await run_server(tmp_path, cluster, "deny", lambda saved: cluster.rows[POLICY].field_value == "deny")
