@@ -38,7 +38,7 @@ def extensions() -> list[Extension]:
         return cache.extensions()
     try:
         return translate_to_c()
-    except Exception, SystemExit:  # noqa: BLE001 - on a Python that it does not know, mypyc can fail in any way
+    except (Exception, SystemExit):  # noqa: BLE001 - on a Python that it does not know, mypyc can fail in any way
         traceback.print_exc()
         plain_python.fall_back(f"mypyc fails on Python {platform.python_version()}")
         return []

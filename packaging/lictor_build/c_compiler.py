@@ -32,7 +32,7 @@ def is_available() -> bool:
         try:
             probe.ensure_finalized()
             probe.run()
-        except BaseError, CCompilerError, OSError:
+        except (BaseError, CCompilerError, OSError):
             return False
     return True
 
@@ -84,7 +84,7 @@ class Compiler:
         settings = {**options, "output_dir": str(self._directory), "extra_preargs": ["-x", "c-header"]}
         try:
             (compiled,) = self._compile_files([str(header)], **settings)
-        except BaseError, CCompilerError:
+        except (BaseError, CCompilerError):
             return []  # the files also compile without it
         Path(compiled).rename(f"{header}.gch")
         return ["-include", str(header)]

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import runpy
+import shutil
+import subprocess
+import sys
 from datetime import date
 from pathlib import Path
 
@@ -28,6 +32,23 @@ def test_the_workflow_runs_the_readmes_commands() -> None:
     commands = re.findall(r"^    (packaging/install.*)", (ROOT / "README.md").read_text(), re.MULTILINE)
     workflow = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())
     assert [step["run"] for step in workflow["jobs"]["readme"]["steps"] if "run" in step] == commands
+
+
+@pytest.mark.parametrize("pattern", ["setup.py", "packaging/install", "packaging/lictor_build/*.py"])
+def test_an_older_python_gets_as_far_as_the_check_of_its_version(pattern: str) -> None:
+    for path in ROOT.glob(pattern):
+        ast.parse(path.read_text(), path, feature_version=(3, 11))
+
+
+def test_the_installer_leaves_the_environment_of_another_python_alone(tmp_path: Path) -> None:
+    for name in (".venv/bin", ".venv/lib/python3.11", "packaging"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / ".venv/bin/pip").touch()
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    installer = shutil.copy(ROOT / "packaging/install", tmp_path / "packaging")
+    done = subprocess.run([sys.executable, installer], capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert ".venv is not for Python 3." in done.stderr
 
 
 def test_pull_requests_get_the_static_checks() -> None:
