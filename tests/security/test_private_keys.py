@@ -158,6 +158,7 @@ async def test_an_unchanged_certificate_is_not_validated_again() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:DSA is deprecated")
 def test_certificates_that_a_gateway_cannot_serve_are_reported() -> None:
     pair = Pair()
     assert key_problem(textwrap.indent(pair.certificate, "\t"), "\ufeff" + pair.combined.replace("\n", "\r\n")) == ""
