@@ -227,7 +227,6 @@ export function graph({ select, signal }) {
     const { x, y } = centre(node.id);
     const group = isGroup(node.id);
     item.element.style.transform = `translate(${x}px, ${y}px)`;
-    item.element.setAttribute("aria-label", node.ariaLabel);
     for (const one of ["bad", "warn"]) item.element.classList.toggle(one, node.tone === one);
     item.back.toggleAttribute("hidden", !group);
     set(item.mark, { d: MARKS[node.status] ?? MARKS.none, class: `mark ${node.status}` });
@@ -236,7 +235,8 @@ export function graph({ select, signal }) {
     const { width } = cardSize(card);
     const title = shownName(node.title);
     setText(item.name, card === LARGE ? fit(title, width - 44) : fit(title, width - (card.narrow ? 12 : 32), 12.5));
-    setText(item.full, card === LARGE ? title : `${title}: ${node.line}`);
+    // This is both the tooltip and the name for screen readers.
+    setText(item.full, `${title}, ${node.summary}${card === LARGE ? "" : ` (${node.line})`}`);
     setText(item.line, card === LARGE ? node.line : card.narrow ? fit(node.shortLine, width - 24, 11) : "");
     setText(item.kind, !node.kind ? "" : card.narrow ? (isGateway(node.kind) ? "Gateway" : "External") : KIND_NAMES[node.kind]);
   }

@@ -175,7 +175,7 @@ export async function show(page) {
       ...node, status, line, kind, unreported, title: name,
       shortLine: size || rateText.replace("makes ", "").split(", ")[0],
       tone: level === 0 || byErrors === "critical" ? "bad" : level < 3 || byErrors === "warning" ? "warn" : "still",
-      ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
+      summary: `${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
     };
   }
 
