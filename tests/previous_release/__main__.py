@@ -62,6 +62,7 @@ def _run(tree: Path, options: argparse.Namespace, name: str) -> bool:
     command = [sys.executable, "-P", str(Path(__file__).with_name("run_pytest.py")), LIBRARY, "-q", f"{TESTS}/{name}"]
     command += ["--exitfirst"] if options.failures else []  # an interruption must not lose a failure
     command += ["-W", "ignore::DeprecationWarning"]  # the libraries are newer than the tests
+    command += ["-W", "ignore:Implicitly cleaning up <HTTPError:ResourceWarning"]  # and so is Python
     command += [f"--deselect={TESTS}/{test}" for test in EXCLUSIONS]
     log = tree / "logs" / f"{name}.log"
     log.parent.mkdir(parents=True, exist_ok=True)
