@@ -30,6 +30,7 @@ from _pytest.runner import runtestprotocol
 from hypothesis import Phase, settings
 
 from cli.compiled import PACKAGES, ROOT
+from proxy.net.syscalls import pidfd_open
 from tests.changed import distance
 from tests.mutation.loaded_code import LoadedCode
 from tests.mutation.mutants import Mutant
@@ -283,7 +284,7 @@ def _run_forked(work: Callable[[], None], sleep_s_max: float) -> int:
         os._exit(PASSED)
     deadline = _sleep_clock(pid) + sleep_s_max
     try:
-        with open(os.pidfd_open(pid)) as ended:
+        with open(pidfd_open(pid)) as ended:
             while not select.select([ended], [], [], 0.5)[0] and _sleep_clock(pid) < deadline:
                 pass
     finally:

@@ -99,7 +99,7 @@ async def test_a_certificate_is_renewed_once_descriptors_are_available(
     reader, writer = await client.talk()
     before = client.sidecar.config.material
     with monkeypatch.context() as wanting:
-        wanting.setattr(os, "memfd_create", none_left)
+        wanting.setattr(os, "memfd_create", none_left, raising=False)
         await client.push(leaf=mesh.ca.leaf("web", "web-1"))
         assert client.sidecar.config.material is before
         writer.write(b"still\n")

@@ -123,6 +123,7 @@ class Thread:
     def __init__(self, process: Process, function: Callable[[], object]) -> None:
         self.process = process
         self.loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[Any] | None = None
         self._function = function
         self._greenlet = greenlet(self._run, KERNEL.scheduler)
         self._generator_hooks = (None, None)
@@ -155,9 +156,13 @@ class Thread:
         sys.stdout = process.stdout
         sys.stderr = process.stderr
         asyncio._set_running_loop(self.loop)
+        if self.loop is not None:
+            asyncio.tasks._swap_current_task(self.loop, self._task)
         sys.set_asyncgen_hooks(*self._generator_hooks)
         self._greenlet.switch()
         self.loop = asyncio._get_running_loop()
+        if self.loop is not None:
+            self._task = asyncio.tasks._swap_current_task(self.loop, None)
         self._generator_hooks = sys.get_asyncgen_hooks()
 
 
