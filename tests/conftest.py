@@ -144,3 +144,10 @@ def _told(process: psutil.Process) -> str:
         return f"{process.pid}, ended and not waited for"
     except psutil.NoSuchProcess:
         return ""
+
+
+@pytest.fixture
+def only_own_garbage() -> None:
+    """Hide what earlier tests have left from the garbage collector. It may become garbage during this test."""
+    gc.collect()
+    gc.freeze()

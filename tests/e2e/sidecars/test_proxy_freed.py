@@ -23,6 +23,8 @@ from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.support.sidecars.garbage import at_rest, left_to_the_collector, nothing_left_to_the_collector
 from tests.support.timing.loops import with_mesh
 
+pytestmark = pytest.mark.usefixtures("only_own_garbage")
+
 TIMES = 3
 
 

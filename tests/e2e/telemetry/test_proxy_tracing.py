@@ -319,6 +319,7 @@ async def test_a_route_can_override_the_trace_headers(mesh: Mesh) -> None:
         await eventually(lambda: len(collector.of("web")) == 2)
 
 
+@pytest.mark.usefixtures("only_own_garbage")
 @with_mesh
 async def test_traced_requests_are_freed_immediately(mesh: Mesh) -> None:
     async with collecting() as collector:
