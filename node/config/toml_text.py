@@ -8,7 +8,7 @@ import tomllib
 from collections.abc import Mapping
 from typing import Any
 
-from node.config.input.bounds import DEPTH_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
+from raftstate.model.values.bounds import DEPTH_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
 
 _BARE = re.compile("[A-Za-z0-9_-]+")
 _TOKEN = re.compile(
@@ -24,7 +24,7 @@ _TOKEN = re.compile(
 
 
 class BadToml(ValueError):
-    """The text is not TOML, or exceeds the limits of `node.config.input.bounds`."""
+    """The text is not TOML, or exceeds the limits of `raftstate.model.values.bounds`."""
 
 
 def parse_toml(text: str) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from cli.commands.apply.yaml_aliases import AliasBudget, TooRepetitive
 from cli.errors import UsageError
 from cli.terminal.input.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
 from node.api.desired_state.rows import SECTIONS
-from node.config.input.bounds import bounds_problem
 from proxy.logs.console import unicode_escaped
+from raftstate.model.values.bounds import bounds_problem
 from raftstate.user_errors import InvalidFile
 
 SUFFIXES = {".hcl": HCL, ".yaml": YAML, ".yml": YAML, ".json": JSON}

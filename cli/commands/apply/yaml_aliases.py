@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.config.input.bounds import TOO_DEEP
+from raftstate.model.values.bounds import TOO_DEEP
 
 NODE_BYTES = 64
 """What a value counts beside its text."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.config.input.bounds import bounds_problem
 from node.config.input.json_text import LAST_WINS
 from raftstate.acl.hcl import BadSyntax, parse_hcl
+from raftstate.model.values.bounds import bounds_problem
 from raftstate.model.values.input_warnings import warn_if_lenient
 
 _KEYWORDS = {"true": True, "false": False, "null": None}

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.config.input.bounds import DEPTH_MAX, NUMBER_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
+from raftstate.model.values.bounds import DEPTH_MAX, NUMBER_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
 from raftstate.model.values.input_warnings import warn, warn_if_lenient
 
 _CHARACTER_HINTS = {

@@ -17,11 +17,13 @@ from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, NO_L
 from raftstate.model.proxy.envoy_keys import ENVOY_KEYS, GATEWAY_PREFIXES, JSON_KEYS
 from raftstate.model.proxy.plan import PROTOCOLS
 from raftstate.model.proxy.settings import DECLARED, NUMBERS, resolve_settings, settings_of
+from raftstate.model.values.bounds import TOO_DEEP, bounds_problem
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.suggestions import most_similar
 
 _CONFIG = tuple(dict.fromkeys((*DECLARED, *ENVOY_KEYS)))
 """The ``Config`` keys that sidecars read."""
+_NOT_JSON = "is not valid JSON"
 
 
 class AccessLogs(Schema, frozen=True):
@@ -42,8 +44,10 @@ class AccessLogs(Schema, frozen=True):
             yield "Path", "must be set if Type is file, and only then"
         if json_format and self.text_format:
             yield "TextFormat", "cannot be combined with JSONFormat"
-        elif json_format and not (_is_json(json_format) and json_format.lstrip().startswith("{")):
+        elif json_format and not json_format.lstrip().startswith("{"):
             yield "JSONFormat", "is not a JSON object"
+        elif json_format and (problem := _json_problem(json_format)):
+            yield "JSONFormat", problem
         elif self.enabled and (json_format or self.text_format):
             warn("proxy-defaults: the format in AccessLogs applies only to Envoy; Lictor's proxies use their own")
 
@@ -84,8 +88,8 @@ class GlobalEntry(Entry, frozen=True):
                 similar = most_similar(key[:80], _CONFIG)
                 hint = f" (did you mean {similar!r}?)" if similar else ""
                 warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
-            if key in JSON_KEYS and value and not _is_json(value):
-                yield at, "is not valid JSON"
+            if key in JSON_KEYS and value and (problem := _json_problem(value)):
+                yield at, problem
             if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):
                 yield at, CONNECTION_BALANCE[0]
             if key in DECLARED and (problem := DECLARED[key].problem(value)):
@@ -104,13 +108,17 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and value >= 0
 
 
-def _is_json(text: Any) -> bool:
-    """Whether a string is a JSON object, or several separated by commas, as Consul allows."""
+def _json_problem(text: Any) -> str:
+    """Return why a value is not a string with JSON objects, which Consul separates by commas; empty if it is."""
+    if not isinstance(text, str):
+        return _NOT_JSON
     try:
-        json.loads(f"[{text}]")
+        problem = bounds_problem(json.loads(f"[{text}]"))
     except ValueError:
-        return False
-    return isinstance(text, str)
+        return _NOT_JSON
+    except RecursionError:
+        problem = TOO_DEEP
+    return problem and f"cannot be used, because {problem}"
 
 
 PROXY_DEFAULTS = Kind(

@@ -107,6 +107,14 @@ def test_unsupported_settings_are_rejected_by_field(kind: str, entry: dict[str, 
     assert f"{kind} 'web': {field}: " in str(error.value)
 
 
+@pytest.mark.parametrize("levels", [200, 15_000, 200_000])
+def test_json_in_a_string_has_the_nesting_limit_of_other_input(levels: int) -> None:
+    text = '{"a":' + "[" * levels + "]" * levels + "}"
+    for entry in ({"Config": {"envoy_tracing_json": text}}, {"AccessLogs": {"JSONFormat": text}}):
+        with pytest.raises(BadEntry, match="the limit is 128 levels"):
+            served(GLOBAL, entry)
+
+
 NOTHING = {"MeshGateway": {}, "TransparentProxy": {}, "Expose": {"Checks": False, "Paths": None}, "Mode": ""}
 
 
