@@ -6,8 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from node.observability.audit_log.actors import KEY as AUDIT_LOG_KEY
+from node.backend.acl.tokens import using_token
+from node.errors import Refused
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
+from raftstate.model.rows.kv import AUDIT_LOG_KEY
+from raftstate.state.commands import KVSet, Txn, TxnKV
 from raftstate.state.kv_queries import SMALL_VALUE_BYTES_MAX
 from tests.support.nodes.federation import federation
 
@@ -58,3 +61,35 @@ async def test_stored_secrets_need_the_permission_for_a_snapshot(tmp_path: Path)
                     for path in ordinary + secret
                 }
                 assert [path for path, response in responses.items() if response.status == 403] == expected
+
+
+@pytest.mark.slow
+async def test_servers_keep_stored_secrets_from_an_agent_that_skips_its_own_check(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        dc1 = fed["dc1"]
+        (await dc1.backend().apply(KVSet(AUDIT_LOG_KEY, b"k" * 32))).unwrap()
+        await dc1.put("/v1/acl/policy", {"Name": "reader", "Rules": f'{EVERYTHING} acl = "read"'})
+        token = (await dc1.put("/v1/acl/token", {"Policies": [{"Name": "reader"}]}))["SecretID"]
+        (client,) = (dc1.backend(node) for node in dc1.nodes if node not in dc1.servers)
+        queries = {
+            "kv.get": {"key": AUDIT_LOG_KEY},
+            "kv.several": {"keys": ["plain", AUDIT_LOG_KEY]},
+            "kv.list": {"prefix": "_lictor/internal/"},
+        }
+
+        async def listed() -> set[str]:
+            outcome = (await client.apply(Txn((TxnKV("get-tree", ""),)))).unwrap()
+            return {result["KV"]["Key"] for result in outcome["Results"]}
+
+        with using_token(token):
+            for name, params in queries.items():
+                with pytest.raises(Refused, match="acl:write"):
+                    await client.query(name, params)
+            with pytest.raises(Refused, match="acl:write"):
+                await client.apply(Txn((TxnKV("get", AUDIT_LOG_KEY),)))
+            keys = await listed()
+            assert "_lictor/internal/level" in keys
+            assert AUDIT_LOG_KEY not in keys
+        with using_token(dc1.token):
+            for name, params in queries.items():
+                assert (await client.query(name, params)).raw

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, Route, expect
 
-from node.observability.audit_log.actors import KEY
+from raftstate.model.rows.kv import AUDIT_LOG_KEY
 from tests.support.api.http_api import Node
 from tests.support.nodes.federation import federation
 from tests.support.promises import eventually
@@ -22,7 +22,9 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
     async with federation(tmp_path, datacenters=1, acl=True, settings=settings) as fed:
         datacenter = fed["dc1"]
         leader = await datacenter.leader()
-        await eventually(lambda: leader.level.current >= 3 and KEY in leader.backend.replica.machine.store.kv.rows)
+        await eventually(
+            lambda: leader.level.current >= 3 and AUDIT_LOG_KEY in leader.backend.replica.machine.store.kv.rows
+        )
         body = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
         token = await datacenter.put("/v1/acl/token", body)
         secret, who = token["SecretID"], f"token {token['AccessorID']} ({MARKUP})"

@@ -18,6 +18,7 @@ from node.backend.acl.commands import list_permissions, reads_tree, required_per
 from node.backend.acl.permissions import ANY, Permission, denial_message
 from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import KEYS, visible_txn_outcome
+from node.backend.acl.secret_keys import query_secret_permissions
 from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import Principal, TokenResolver, lookup_key
 from node.backend.protocol.declarations import Need
@@ -150,10 +151,12 @@ class RpcAuthorizer:
         self, node: str, token: str | None, name: str, params: Mapping[str, Any], principal: Principal | None = None
     ) -> Authorizer | None:
         """Authorize a query; return the token's rules if they may hide some of its keys. Raises Refused (403)."""
+        if permissions := query_secret_permissions(name, params):
+            await self._require(node, token, permissions, principal)
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))], principal)
         elif name == "kv.several":
-            permissions = [Permission("key", READ, str(key)) for key in params.get("keys") or [""]]
+            permissions = tuple(Permission("key", READ, str(key)) for key in params.get("keys") or [""])
             await self._require(node, token, permissions, principal)
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             if self._key_list_policy and (permission := list_permission(name, params)):

@@ -11,6 +11,7 @@ from typing import Any, TypeGuard
 
 from node.backend.acl.catalog_sync import is_plain, or_catalog_sync
 from node.backend.acl.permissions import BELOW, Permission, intention_permission, node_write, service_write
+from node.backend.acl.secret_keys import secret_permissions
 from node.backend.acl.stored_rows import StoredRows
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
@@ -356,7 +357,7 @@ async def txn_permissions(op: c.TxnOp, stored: StoredRows) -> list[Permission]:
     match op:
         case c.TxnKV():
             if op.verb in _KV_READS:
-                return [Permission("key", READ, op.key)]
+                return [Permission("key", READ, op.key), *secret_permissions(op.key)]
             return [Permission("key", WRITE, op.key, BELOW if op.verb == "delete-tree" else "one")]
         case c.TxnNode():
             access = READ if op.verb == "get" else WRITE

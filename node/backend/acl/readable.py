@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from node.backend.acl.commands import config_permission
 from node.backend.acl.permissions import Permission
+from node.backend.acl.secret_keys import SECRET_KEYS
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION
 from raftstate.model.wire import consul_name
@@ -175,10 +176,14 @@ def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
 
 
 def visible_txn_outcome(token: Authorizer, outcome: dict[str, Any]) -> dict[str, Any]:
-    """Return the outcome of a transaction without the KV entries that the token may not read."""
+    """Return the outcome of a transaction without the KV entries that the token may not read, or secrets."""
     if not outcome["Results"]:
         return outcome
-    is_visible = visible_keys(token, {})
+    is_readable = visible_keys(token, {})
+
+    def is_visible(row: Any) -> bool:
+        return is_readable(row) and _field(row, "key") not in SECRET_KEYS
+
     return outcome | {"Results": [item for item in outcome["Results"] if "KV" not in item or is_visible(item["KV"])]}
 
 

@@ -13,6 +13,7 @@ from node.backend.acl.permissions import Permission
 from node.backend.acl.queries import Unfiltered, query_spec
 from node.backend.acl.readable import Rule
 from node.backend.acl.reading import FilteredBackend, Reader
+from node.backend.acl.secret_keys import query_secret_permissions
 from node.backend.acl.tokens import Principal, lookup_key
 from node.backend.interface import QueryResult, ReadMode
 from node.backend.protocol.declarations import Callers, Reveals, Spec
@@ -81,6 +82,8 @@ class RemoteAccess:
         if self._tokens is not None and spec.rule is not Unfiltered.NO_TOKEN:
             reader = await self._reader(token, guest)
             if self._key_list_policy and (permission := list_permission(name, params)):
+                reader.require(permission)
+            for permission in query_secret_permissions(name, params):
                 reader.require(permission)
             if name == "kv.list" and params.get("prefix") in (EVENTS, COORDINATES):
                 return _readable_entries(reader, await self._backend.query(name, params, mode=mode))

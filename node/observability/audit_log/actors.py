@@ -28,12 +28,10 @@ from node.observability.audit_log.redaction import HIDDEN, public_text
 from node.observability.audit_log.token_secrets import has_secret_accessor
 from node.security.tls.contexts import Peer
 from raftstate.model.rows.acl import ANONYMOUS_ID, LOGIN_IDENTITY
-from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.model.rows.kv import AUDIT_LOG_KEY
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.store import Store
 
-KEY = INTERNAL_PREFIX + "audit-log-key"
-"""The KV key with the random key of the hashes. It exists once a leader has had the audit log on."""
 CACHE_SIZE = 1024
 DESCRIPTION_CHARS_MAX = 80
 _ANTI_ENTROPY = frozenset({"CatalogRegister", "DeregisterService", "DeregisterCheck"})
@@ -60,7 +58,7 @@ class Actors:
     @property
     def is_needed(self) -> bool:
         """Whether any server may have the audit log on."""
-        return self._enabled or KEY in self.store().kv.rows
+        return self._enabled or AUDIT_LOG_KEY in self.store().kv.rows
 
     def of_task(self, command: str) -> Caller:
         """Return the caller of a write that the current task makes."""

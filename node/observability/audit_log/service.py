@@ -23,7 +23,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError
 from node.host.log_files import LogFile
 from node.jobs import ServerJob
-from node.observability.audit_log.actors import KEY, Actors
+from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.chain import Chain, View
 from node.observability.audit_log.events import Events, numbered
 from node.observability.audit_log.search import merge, search, time_of
@@ -33,6 +33,7 @@ from node.observability.audit_log.writes import WriteRecords, capture, restore_r
 from node.tasks import Tasks, WorkerThread
 from proxy.net.jobs import record_success
 from raftstate.errors import RaftError
+from raftstate.model.rows.kv import AUDIT_LOG_KEY
 from raftstate.state.commands import Command, KVCas
 from raftstate.state.envelope import Envelope
 from raftstate.state.machine import Backup
@@ -86,13 +87,13 @@ class AuditLog:
         """Keep a hash key in the state, which a restore may remove, and count omitted refusals."""
         while self.enabled:
             self.events.record_omitted()
-            if is_leading() and KEY not in self._store().kv.rows:
+            if is_leading() and AUDIT_LOG_KEY not in self._store().kv.rows:
                 try:
-                    await write(KVCas(KEY, os.urandom(KEY_BYTES), 0))
+                    await write(KVCas(AUDIT_LOG_KEY, os.urandom(KEY_BYTES), 0))
                 except (NodeError, RaftError) as error:
                     log.debug("audit log: cannot store the hash key yet: %s", error)
             record_success()
-            await asyncio.sleep(CHECK_S if KEY in self._store().kv.rows else RETRY_S)
+            await asyncio.sleep(CHECK_S if AUDIT_LOG_KEY in self._store().kv.rows else RETRY_S)
 
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """See Observer.applied."""

@@ -15,12 +15,11 @@ import msgspec
 from node.backend.acl.agent_calls import COORDINATES
 from node.backend.protocol.audit_log_rpcs import FAILED, OK, RESTORE, UNCHANGED, WRITE, Actor, Change, Record
 from node.backend.protocol.callers import API, UNKNOWN
-from node.observability.audit_log.actors import KEY
 from node.observability.audit_log.objects import intention_id, other_targets, targets
 from node.observability.audit_log.redaction import HIDDEN, Redactor
 from node.observability.audit_log.token_secrets import has_secret_accessor, without_secrets
 from raftstate.model.rows.intention import Intention, as_written, display_action
-from raftstate.model.rows.kv import KVEntry
+from raftstate.model.rows.kv import AUDIT_LOG_KEY, KVEntry
 from raftstate.model.values.equality import is_identical
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope
@@ -73,7 +72,7 @@ def capture(store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal 
     if type(envelope.command) is c.UpsertToken:
         tokens.append(envelope.command.token)
     secrets = [token.accessor_id for token in tokens if token and has_secret_accessor(store, token)]
-    key_entry = store.kv.rows.get(KEY)
+    key_entry = store.kv.rows.get(AUDIT_LOG_KEY)
     return Applied(store.index, envelope, value, refusal, rows, omitted, key_entry, level_of(store), secrets)
 
 

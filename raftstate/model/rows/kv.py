@@ -18,6 +18,8 @@ EVENTS_PREFIX = RESERVED_PREFIX + "events/"
 LINEAGE_KEY = INTERNAL_PREFIX + "lineage"
 """See `node.server.lineage.stored`."""
 HISTORY_PURGE_KEY = INTERNAL_PREFIX + "history-purge"
+AUDIT_LOG_KEY = INTERNAL_PREFIX + "audit-log-key"
+"""Has the random key of the audit log's hashes. It exists once a leader has had the audit log on."""
 
 
 def group_keys(keys: Sequence[str], prefix: str, separator: str) -> list[str]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from node.backend.protocol.audit_log_rpcs import Record
-from node.observability.audit_log.actors import KEY
 from node.observability.audit_log.writes import WriteRecords, capture
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows.kv import AUDIT_LOG_KEY
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
@@ -23,7 +23,7 @@ class Log:
     def __init__(self, level: int = LEVEL) -> None:
         self.machine, self._records, self.last = StateMachine(self), WriteRecords(), list[Record | None]()
         at_level(self.machine, level)
-        self.write(c.KVSet(KEY, b"k" * 32))
+        self.write(c.KVSet(AUDIT_LOG_KEY, b"k" * 32))
 
     def applied(self, store: Any, envelope: Any, value: Any, refusal: Any, size: int) -> None:
         self.last.append(self._records.record(capture(store, envelope, value, refusal), 0))

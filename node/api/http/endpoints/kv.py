@@ -18,15 +18,12 @@ from node.api.http.responses.respond import json_response
 from node.api.http.writes.writing import read_body, write
 from node.backend.acl.agent_calls import COORDINATES, EVENTS
 from node.backend.acl.permissions import ALL, Permission
-from node.observability.audit_log.actors import KEY as AUDIT_LOG_KEY
-from raftstate.acl import LIST, READ, WRITE
-from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from raftstate.model.rows.kv import INTERNAL_PREFIX, RESERVED_PREFIX, KVEntry
+from node.backend.acl.secret_keys import secret_permissions
+from raftstate.acl import LIST, READ
+from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
 from raftstate.state import commands
 
 routes = Routes("kv", read=FILTER, write=COMMAND)
-_SECRET_KEYS = (AUDIT_LOG_KEY, NODE_CA_KEY)
-"""Reading these needs the same permission as a snapshot."""
 
 
 def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
@@ -40,9 +37,7 @@ def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
 
 def _other_permissions(prefix: str) -> tuple[Permission, ...]:
     """Return the permissions for the secrets, the events and the coordinates under a reserved prefix."""
-    if prefix.startswith(INTERNAL_PREFIX):  # a shorter prefix lists no internal key
-        return (Permission("acl", WRITE),) if any(key.startswith(prefix) for key in _SECRET_KEYS) else ()
-    return tuple(
+    return secret_permissions(prefix) + tuple(
         Permission(resource, READ, scope=ALL)
         for resource, folder in (("event", EVENTS), ("node", COORDINATES))
         if prefix.startswith(folder) or folder.startswith(prefix)

@@ -16,10 +16,12 @@ from node.backend.acl.reading import FilteredBackend, Reader
 from node.backend.acl.tokens import Principal, TokenResolver, hash_secret, principal_of
 from node.backend.interface import QueryResult
 from node.backend.protocol.wire import QueryRequest
+from node.errors import Refused
 from node.multicluster.federation.access import RemoteAccess
 from raftstate.acl import DENY, BadRules, BadTemplate, parse_rules, rules_of
 from raftstate.acl.rules import RULES_MAX
 from raftstate.model.rows.acl import Grants
+from raftstate.model.rows.kv import AUDIT_LOG_KEY, INTERNAL_PREFIX
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
 from tests.support.api.local_backend import LocalBackend
@@ -107,6 +109,21 @@ async def test_another_datacenter_reads_events_and_coordinates_by_their_own_perm
         request = QueryRequest("acl.resolve", {"secret_hash": hash_secret(secret)}, token=secret)
         result = await access.query(request, "default", token("node:"))
         assert (result.raw == token("node:").grants, result.filtered) == (grants == "guest", False)
+
+
+async def test_another_datacenter_reads_stored_secrets_only_with_the_permission_for_a_snapshot() -> None:
+    backend = await with_keys(AUDIT_LOG_KEY)
+    access = RemoteAccess(
+        SimpleNamespace(backend=backend, tokens=TokenResolver(backend), config=Mock(acl_key_list_policy=False))
+    )
+    reader, writer = (
+        principal_of(Grants("id", rules=(rules("key:"), f'acl = "{level}"')), DENY) for level in ("read", "write")
+    )
+    for name, params in (("kv.get", {"key": AUDIT_LOG_KEY}), ("kv.list", {"prefix": INTERNAL_PREFIX})):
+        request = QueryRequest(name, params, token="guest")
+        assert (await access.query(request, "default", writer)).raw
+        with pytest.raises(Refused, match="acl:write"):
+            await access.query(request, "default", reader)
 
 
 def test_a_query_without_a_declaration_stops_a_server() -> None:
