@@ -33,12 +33,18 @@ def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation]
     if not cluster and (services or not targets):
         services.add(upstream.service)
     groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    instances = {item.service_id for group in groups for item in group if item.cluster == cluster}
+    placed = {(item.node, item.service_id) for group in groups for item in group if item.cluster == cluster}
+    instances = {instance for _, instance in placed}
+
+    def is_on_node(row: Revocation) -> bool:
+        """In this cluster, the ID is enough: an Envoy that resumes has a digest of those rows from 0.13.0."""
+        return (row.node, row.service_id) in placed if cluster else row.service_id in instances
+
     return frozenset(
         (row.kind, row.service, row.value)
         for row in revocations
         if (row.kind == "service" and row.value in services)
-        or (row.node and row.service_id in instances)
+        or (row.node and is_on_node(row))
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
 

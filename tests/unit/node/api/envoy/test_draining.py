@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from node.api.envoy.upstream_generations import UpstreamGenerations
+from node.api.envoy.upstream_generations import UpstreamGenerations, revocations_for
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import expulsion_reason, host_pattern
@@ -37,3 +37,10 @@ def test_an_expulsion_ends_a_drain(steps: list[tuple[SidecarUpstream, tuple[Revo
     for upstream, revocations in steps:
         generations.update(replace(snapshot, upstreams=(upstream,), revocations=revocations), lambda _: True)
     assert bool(generations.generations) is closes
+
+
+@pytest.mark.parametrize(("node", "closes"), [("host-1", True), ("host-2", False)])
+def test_a_linked_cluster_s_revocation_on_a_node_spares_the_same_id_elsewhere(node: str, closes: bool) -> None:
+    upstream = replace(SERVING, endpoints=(replace(INSTANCE, cluster="dc2"),))
+    revoked = Revocation("serial", "0a", "db-1", node=node, service_id="db-1")
+    assert bool(revocations_for(upstream, [revoked], "dc2")) is closes
