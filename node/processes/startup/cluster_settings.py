@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -58,6 +57,7 @@ class SettingsFollower:
         self._announced_version = self._saved_version
         self._own = shared_values(config, node) if node.is_server else {}
         self._offered = read_or_set_aside(files.offered_settings, dict[str, str], _IF_DAMAGED) or {}
+        self._saved_offered = self._offered
         self._saved_access = (
             None if node.is_server else read_or_set_aside(files.servers_access, AccessDefaults, _IF_DAMAGED)
         )
@@ -104,7 +104,7 @@ class SettingsFollower:
         """Take the version from a heartbeat. This also repeats work that has failed."""
         self._announced_version = version
         is_saved = version == self._saved_version and self._installation.servers_access == self._saved_access
-        if not is_saved or self._own != self._offered:
+        if not is_saved or self._own != self._offered or self._offered != self._saved_offered:
             self._wake.set()
 
     async def run(self, backend: Backend, apply: Callable[[], object]) -> None:
@@ -117,6 +117,7 @@ class SettingsFollower:
                     await self._follow(backend, apply)
                 if self._own != self._offered:
                     await self._offer(backend, apply)
+                await self._save_offered()
             except (NodeError, RaftError) as error:
                 self._log.warning("settings", f"cannot synchronize with the cluster's settings yet: {error}")
             await self._wake.wait()
@@ -132,21 +133,28 @@ class SettingsFollower:
     async def _follow(self, backend: Backend, apply: Callable[[], object]) -> None:
         self.settings = (await backend.query("settings.get", {})).decode(ClusterSettings)
         apply()  # first, so that a full disk cannot hold up a denial
-        await asyncio.to_thread(update_private, self._files.cluster_settings, msgspec.json.encode(self.settings))
-        self._saved_version = self.settings.version
+        try:
+            await asyncio.to_thread(update_private, self._files.cluster_settings, msgspec.json.encode(self.settings))
+            self._saved_version = self.settings.version
+        except Unwritable as error:  # nor must it hold up this server's own changes
+            self._log.warning("settings", f"cannot save the cluster's settings yet: {error}")
 
     async def _offer(self, backend: Backend, apply: Callable[[], object]) -> None:
         own = self._own
         if self._offered:  # at a server's first start, nothing has changed
             await self._follow(backend, apply)
             for row in list(offers(self._installation.local, self._offered, self.settings)):
-                with suppress(Unwritable):  # a full disk must not hold up a denial
-                    await self._save_offered(self._offered | {row.name: _UNKNOWN})
+                self._offered = self._offered | {row.name: _UNKNOWN}
+                await self._save_offered()
                 (await backend.apply(SetClusterSetting(row))).unwrap()
                 log.warning("%s has changed on this server, and is now %s in the cluster", row.name, row.field_value)
             await self._follow(backend, apply)
-        await self._save_offered(own)
+        self._offered = own
 
-    async def _save_offered(self, values: dict[str, str]) -> None:
-        await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(values))
-        self._offered = values
+    async def _save_offered(self) -> None:
+        if (values := self._offered) != self._saved_offered:
+            try:
+                await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(values))
+                self._saved_offered = values
+            except Unwritable as error:  # a full disk must not hold up a denial
+                self._log.warning("offered", f"cannot save which settings this server has published yet: {error}")

@@ -25,21 +25,27 @@ class Cluster:
     def __init__(self) -> None:
         self.rows = {}
         self.responds = True
+        self.written = []
 
     async def query(self, name, params) -> QueryResult:
         return QueryResult(1, True, 0, ClusterSettings(rows=tuple(self.rows.values()), is_adopted=True))
 
     async def apply(self, command):
         self.rows[command.setting.name] = command.setting
+        self.written.append(command.setting.field_value)
         if not self.responds:
             await asyncio.Future()
         return Mock()
 
 
-async def run_server(directory: Path, cluster: Cluster, policy: str, is_done) -> None:
+def configured(directory: Path, policy: str) -> ClusterFile:
     file = directory / "cluster.toml"
     file.write_text(f'[cluster]\ndefault_intention_policy = "{policy}"\n{SERVER}')
-    installation = ClusterFile(file, "s")
+    return ClusterFile(file, "s")
+
+
+async def run_server(directory: Path, cluster: Cluster, policy: str, is_done) -> None:
+    installation = configured(directory, policy)
     local = installation.local
     local.node.data_dir.mkdir(parents=True, exist_ok=True)
     saved = StateDirectory(local.node.data_dir).offered_settings
@@ -72,3 +78,36 @@ async def test_a_full_disk_does_not_hold_up_a_denial(tmp_path: Path, monkeypatch
     full = files.Unwritable(tmp_path, OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr(files, "write_private", Mock(side_effect=full))
     await run_server(tmp_path, cluster, "deny", lambda saved: cluster.rows[POLICY].field_value == "deny")
+
+
+async def test_a_reload_takes_back_a_change_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    await run_server(tmp_path, cluster, "deny", lambda saved: True)
+    full = files.Unwritable(tmp_path, OSError(errno.ENOSPC, "No space left on device"))
+    await run_server(tmp_path, cluster, "allow", lambda saved: f'"{POLICY}":"allow"' in saved)
+    await run_server(tmp_path, cluster, "deny", lambda saved: f'"{POLICY}":"deny"' in saved)
+    monkeypatch.setattr(files, "write_private", Mock(side_effect=full))
+    cluster.written.clear()
+    installation = configured(tmp_path, "allow")
+    follower = SettingsFollower(installation.local.cluster, installation.local.node, installation)
+    running = asyncio.create_task(follower.run(cluster, Mock()))
+    try:
+        await eventually(lambda: cluster.rows[POLICY].field_value == "allow")
+
+        # Heartbeats repeat the saving, but not the change, which would undo a later one of an operator.
+        attempts = files.write_private.call_count
+
+        def has_retried() -> bool:
+            follower.announce(follower.settings.version)
+            return files.write_private.call_count > attempts + 10
+
+        await eventually(has_retried)
+
+        installation.local = configured(tmp_path, "deny").local
+        follower.reload(installation.local)
+        follower.announce(follower.settings.version)
+        await eventually(lambda: cluster.rows[POLICY].field_value == "deny")
+        assert cluster.written == ["allow", "deny"]
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
