@@ -14,7 +14,7 @@ from msgspec import UNSET
 from node.agent.proxy_config.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
 from node.backend.interface import Backend, backend_of
-from node.backend.protocol.reports import AgentProbeRequest
+from node.backend.protocol.reports import EXPIRED, AgentProbeRequest
 from node.backend.selection.listed_instances import instances_query, remote_endpoints
 from node.backend.selection.proxy_settings import endpoints_of
 from proxy.net.os_errors import reason_of
@@ -36,7 +36,8 @@ async def run_probes(
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     if request.serials_of:
-        return tuple(ProbeResult(text=serial) for serial in await leaves.serials_of(request.serials_of))
+        serials = await leaves.serials_of(request.serials_of)
+        return tuple(ProbeResult(EXPIRED if is_expired else "", serial) for serial, is_expired in serials.items())
     if request.upstreams:
         return await probes.probe_upstreams(request.upstreams)
     if request.listeners:

@@ -6,6 +6,7 @@ A stored row counts only while its link exists, so removing a link ends the trus
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -28,6 +29,8 @@ from raftstate.state.table import Table, in_order
 LINKED_TRUST = ("linked-trust",)
 LINK_KEYS = (LINKS, PEERINGS)
 """The watch keys that change `linked_clusters`."""
+EXPIRED_REVOCATIONS_MAX = 1000
+"""They take a third of what a linked cluster stores for this one."""
 
 
 class LinkedTrusts(Table[str, LinkedTrust]):
@@ -124,12 +127,19 @@ def published(store: Store, cluster: str) -> ReadResult:
         trust = MeshTrust(
             bundle.trust_domain,
             tuple(root.root_cert for root in bundle.roots),
-            tuple(map(_published_revocation, in_order(store.revocations.rows))),
+            tuple(map(_published_revocation, _needed(in_order(store.revocations.rows)))),
             fingerprint(stored.roots[0]) if stored is not None else "",
             tuple(exported_to(store, peer)) if peer else (),
         )
     exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
     return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST, *exports)
+
+
+def _needed(revocations: Sequence[Revocation]) -> list[Revocation]:
+    """Leave out all but the newest revocations of expired certificates, whose connections are closed by now."""
+    expired = sorted((row for row in revocations if row.is_expired), key=lambda row: row.create_index)
+    omitted = set(expired[:-EXPIRED_REVOCATIONS_MAX])
+    return [row for row in revocations if row not in omitted]
 
 
 def _published_revocation(row: Revocation) -> Revocation:

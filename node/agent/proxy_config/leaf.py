@@ -244,14 +244,14 @@ class LeafManager:
         entry = self._entries.get((service, instance))
         return entry.leaf if entry is not None else None
 
-    async def serials_of(self, instance: str) -> list[str]:
-        """Return the serial numbers of an instance's leaves, including those that were replaced or have expired."""
-        serials: set[str] = set()
+    async def serials_of(self, instance: str) -> dict[str, bool]:
+        """Return whether each of an instance's current and replaced leaves has expired, by serial number."""
+        ends: dict[str, str] = {}
         for key in [key for key in self._unused_s if key[1] == instance]:
-            serials.update(await asyncio.to_thread(self._saved_serials, key))
+            ends |= await asyncio.to_thread(self._saved_serials, key)
             if (leaf := self.cached(*key)) is not None:
-                serials.add(leaf.serial_number)
-        return sorted(serials)
+                ends[leaf.serial_number] = leaf.valid_before
+        return {serial: _has_passed(end) for serial, end in sorted(ends.items())}
 
     def _saved_serials(self, key: Key) -> dict[str, str]:
         """Return when each leaf in a file ends, by serial number and oldest first. Blocks on the disk."""
@@ -484,6 +484,14 @@ class LeafManager:
 def _leaf_keys() -> ModuleType:
     """Return the module that creates and parses certificates, importing it on first use."""
     return importlib.import_module("node.agent.proxy_config.leaf_keys")
+
+
+def _has_passed(text: str) -> bool:
+    """A time in a damaged file counts as in the future."""
+    try:
+        return _parse_time(text) <= utc_now()
+    except ValueError:
+        return False
 
 
 def _parse_time(text: str) -> datetime.datetime:

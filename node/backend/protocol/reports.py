@@ -238,6 +238,9 @@ class AgentTraffic(_Row, frozen=True):
     """Its files' values for settings that the cluster owns, which take precedence. None from agents of 0.13.0."""
 
 
+EXPIRED = "expired"
+
+
 class AgentProbeRequest(_Row, frozen=True):
     """Asks a node's agent to send probes from one of its instances."""
 
@@ -260,7 +263,8 @@ class AgentProbeRequest(_Row, frozen=True):
     apps: tuple[str, ...] = ()
     """If set, the agent checks instead whether the applications of these instances are stopped or hung."""
     serials_of: str = ""
-    """If set, each result's text is instead the serial number of one of this instance's valid certificates."""
+    """If set, each result's text is instead the serial number of one of this instance's certificates. Its cause is
+    `EXPIRED` or empty."""
 
 
 class AgentProbeReply(_Row, frozen=True):

@@ -53,8 +53,10 @@ def _election_changes(election: Election) -> Iterator[RowChange]:
     yield RowChange(h.RAFT, "leader", action, node=election.leader, detail=text, time=election.time)
 
 
-def revocation_change(store: Store, old: Any, new: Any) -> RowChange:
+def revocation_change(store: Store, old: Any, new: Any) -> RowChange | None:
     """An identity was revoked or restored. It has the name that ``lictor identity revoke`` took."""
+    if old is not None and new is not None and new.is_expired:
+        return None
     row = new or old
     name = row.service_id or row.value
     subject = f"instance {name} on {row.node}" if row.node else f"{row.kind} {name}"

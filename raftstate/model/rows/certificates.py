@@ -58,6 +58,10 @@ class Leaf(Row, frozen=True):
     valid_before: str
 
 
+EXPIRED_REASON = "an expired certificate of this instance"
+"""The reason in the rows that only end open connections, and that linked clusters therefore need only for a while."""
+
+
 class Revocation(Row, frozen=True):
     """A revoked identity. ``kind`` is ``instance``, ``service`` or ``serial``; ``value`` names it.
 
@@ -77,6 +81,11 @@ class Revocation(Row, frozen=True):
     created_at: str = ""
     node: str = ""
     service_id: str = ""
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether it revokes a certificate that had already expired."""
+        return bool(self.node) and self.reason == EXPIRED_REASON
 
     def is_for(self, node: str, instance: str) -> bool:
         """Whether it revokes this instance, and none with its ID on other nodes."""

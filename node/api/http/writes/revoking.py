@@ -12,10 +12,10 @@ from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.writes.writing import write
 from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.reports import AgentProbeReply, AgentProbeRequest, Probe
+from node.backend.protocol.reports import EXPIRED, AgentProbeReply, AgentProbeRequest, Probe
 from node.errors import NodeError
 from raftstate.model.rows.catalog import CatalogService
-from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
 from raftstate.model.rows.hosts import ANY_SUFFIX, serial_pattern
 from raftstate.model.wire import Wire, to_msgpack
 from raftstate.state import commands
@@ -65,15 +65,23 @@ async def _revoke_on_node(ctx: Context, request: web.Request, body: RevocationBo
             f"node {body.node!r} reported no certificate for instance {body.value!r}: check both names, and that "
             "its agent is running and upgraded. To cut off the whole host, run lictor expel NODE",
         )
-    await write(ctx, request, commands.RevokeOnNode(body.node, body.value, serials, body.reason))
+    await write(ctx, request, commands.RevokeOnNode(body.node, body.value, tuple(serials), body.reason))
     if renewed := tuple(serial for serial in await _serials_of(ctx, body) if serial not in serials):
         await write(ctx, request, commands.RevokeOnNode(body.node, body.value, renewed, body.reason), step="renewed")
+    # This changes only reasons, so that proxies get all certificates at once.
+    expired = tuple(serial for serial, is_expired in serials.items() if is_expired)
+    if len(expired) == len(serials):
+        expired = expired[1:]  # one row keeps the operator's reason, and names the instance to linked clusters
+    if expired:
+        command = commands.RevokeOnNode(body.node, body.value, expired, EXPIRED_REASON)
+        await write(ctx, request, command, step="expired")
 
 
-async def _serials_of(ctx: Context, body: RevocationBody) -> tuple[str, ...]:
+async def _serials_of(ctx: Context, body: RevocationBody) -> dict[str, bool]:
+    """Return whether each of an instance's certificates has expired, by serial number."""
     probe = Probe(to_msgpack(AgentProbeRequest(body.node, "", "", (), serials_of=body.value)))
     reply = msgspec.convert(await call_operator(ctx.backend, probe), AgentProbeReply)
-    return tuple(_serial_number(result.text) for result in reply.results[: 2 * SERIALS_MAX])
+    return {_serial_number(result.text): result.cause == EXPIRED for result in reply.results[: 2 * SERIALS_MAX]}
 
 
 async def revoked_instances(ctx: Context, body: RevocationBody) -> list[CatalogService]:

@@ -63,7 +63,10 @@ async def test_replaced_leaves_can_be_named_after_a_restart(tmp_path: Path, serv
         await eventually(lambda: entry.leaf and entry.leaf.serial_number != first.serial_number)
         second = await entry.wait(0, 1.0)
     async with agent(tmp_path, servers) as node:
-        assert await node.agent.leaves.serials_of("job-1") == sorted([first.serial_number, second.serial_number])
+        assert await node.agent.leaves.serials_of("job-1") == {
+            first.serial_number: False,
+            second.serial_number: False,
+        }
 
 
 async def test_only_the_keys_of_deregistered_instances_are_deleted(tmp_path: Path, servers: Servers) -> None:
@@ -167,7 +170,7 @@ async def test_expired_leaves_can_be_named(tmp_path: Path, servers: Servers, mon
     next_year = utc_now() + datetime.timedelta(days=365)
     async with agent(tmp_path, servers) as node:
         monkeypatch.setattr("node.agent.proxy_config.leaf.utc_now", lambda: next_year)
-        assert first.serial_number in await node.agent.leaves.serials_of("job-1")
+        assert (await node.agent.leaves.serials_of("job-1"))[first.serial_number] is True
 
 
 async def test_a_saved_leaf_with_a_flipped_bit_is_not_used(tmp_path: Path, servers: Servers) -> None:
