@@ -39,6 +39,7 @@ from raftstate.state.commands import SetClusterSetting
 
 log = logging.getLogger("lictor.configuration")
 _IF_DAMAGED = "Make sure that this node reaches its servers. Until then, only its own settings and policies apply"
+_IF_UNSAVED = "If it stops before then, use lictor settings set to take a change back"
 _UNKNOWN = "(unknown)"
 """Stands for a published value while it changes. After an interruption, any value is new, even the former one."""
 
@@ -157,4 +158,6 @@ class SettingsFollower:
                 await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(values))
                 self._saved_offered = values
             except Unwritable as error:  # a full disk must not hold up a denial
-                self._log.warning("offered", f"cannot save which settings this server has published yet: {error}")
+                self._log.warning(
+                    "offered", f"cannot save this server's changed settings yet: {error}. {_IF_UNSAVED}"
+                )
