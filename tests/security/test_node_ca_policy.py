@@ -30,7 +30,7 @@ from node.security.ca.policy import (
 )
 from node.security.ca.sealing import seal, unseal
 from node.security.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
-from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
 from raftstate.model.values.identity import SpiffeId
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
@@ -163,6 +163,13 @@ def test_a_revoked_identity_gets_no_leaf(row: Revocation, refused: bool) -> None
         assert "is revoked" in refusal(csr(), revocations=(row,))
     else:
         assert decide(csr(), revocations=(row,))
+
+
+def test_a_revocation_on_a_node_is_explained_by_the_operator_s_reason() -> None:
+    expired = Revocation("serial", "01", "web-1", EXPIRED_REASON, node="client-1", service_id="web-1")
+    valid = Revocation("serial", "02", "web-1", "key leaked", node="client-1", service_id="web-1")
+    assert "is revoked (key leaked)" in refusal(csr(), revocations=(expired, valid))
+    assert "is revoked" in refusal(csr(), revocations=(expired,))
 
 
 def test_an_instance_revocation_does_not_touch_the_service_leaf() -> None:

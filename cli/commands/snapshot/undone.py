@@ -90,6 +90,7 @@ def revocations(saved: Iterable[Revocation], current: Iterable[Revocation]) -> l
     """Return the revocations that the snapshot lacks. A restore keeps those of expelled hosts."""
     kept = {_revocation_key(row) for row in saved}
     lost = (row for row in current if _revocation_key(row) not in kept and not is_expulsion_reason(row.reason))
+    lost = (row for row in lost if not row.is_expired)  # another row has the operator's reason
     return list(dict.fromkeys(map(_revoke, lost)))  # an instance on one node has a row for each certificate
 
 

@@ -133,7 +133,7 @@ def _check_name(kind: str, name: str) -> None:
 
 def _check_revoked(request: LeafRequest, instance: str, revocations: Iterable[Revocation]) -> None:
     service = request.service
-    for row in revocations:
+    for row in sorted(revocations, key=lambda row: row.is_expired):  # first those with the operator's reason
         matches = (row.kind == "service" and row.value == service) or (
             row.kind == "instance" and instance != "" and row.value == instance and row.service in ("", service)
         )

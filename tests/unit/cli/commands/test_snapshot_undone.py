@@ -16,7 +16,7 @@ from cli.commands.snapshot import undone
 from cli.commands.snapshot.undone import AclObject
 from cli.main import main
 from raftstate.model.rows.acl import Token
-from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
 from raftstate.model.rows.cluster_settings import ClusterSetting
 from raftstate.model.rows.hosts import Host, accessor_id_for, expulsion_reason, host_pattern
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission, as_stored
@@ -69,6 +69,7 @@ def test_each_revocation_is_listed_once_unless_the_restore_keeps_it() -> None:
     old = Revocation("service", "old")
     on_node = [Revocation("serial", serial, node="n1", service_id="web-1") for serial in ("01", "02")]
     expelled = Revocation("serial", host_pattern("ab" * 8), reason=expulsion_reason("n2"))
+    on_node.append(Revocation("serial", "03", reason=EXPIRED_REASON, node="n1", service_id="web-1"))
     current = [old, *on_node, expelled, Revocation("instance", "web-2", "web", reason="key copied")]
     assert script(undone.revocations([old], current)) == [
         "lictor identity revoke -service-id web-1 -node n1",
