@@ -31,6 +31,8 @@ LINK_KEYS = (LINKS, PEERINGS)
 """The watch keys that change `linked_clusters`."""
 EXPIRED_REVOCATIONS_MAX = 1000
 """They take a third of what a linked cluster stores for this one."""
+_NO_INSTANCE = "*"
+"""No certificate has this ID, whereas a sidecar can have an empty one."""
 
 
 class LinkedTrusts(Table[str, LinkedTrust]):
@@ -143,5 +145,8 @@ def _needed(revocations: Sequence[Revocation]) -> list[Revocation]:
 
 
 def _published_revocation(row: Revocation) -> Revocation:
-    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number."""
-    return Revocation(row.kind, row.value, row.service, node=row.node, service_id=row.service_id)
+    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number.
+
+    Only ``service`` has the instance's ID. An agent of 0.13.0 would end the calls to ``service_id`` on all nodes.
+    """
+    return Revocation(row.kind, row.value, row.service, node=row.node, service_id=_NO_INSTANCE if row.node else "")

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.withdrawn_endpoints import cluster_name
@@ -26,27 +26,28 @@ Revocations = frozenset[tuple[str, str, str]]
 """Revocations, as (kind, service, value)."""
 
 
-def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation], cluster: str = "") -> Revocations:
+def revocations_for(upstream: SidecarUpstream, revocations: Sequence[Revocation], cluster: str = "") -> Revocations:
     """Return a cluster's revocations of an upstream's services and instances."""
     targets = upstream.plan.targets.values() if upstream.plan is not None else ()
     services = {target.service for target in targets if target.cluster == cluster}
     if not cluster and (services or not targets):
         services.add(upstream.service)
     groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    placed = {(item.node, item.service_id) for group in groups for item in group if item.cluster == cluster}
-    instances = {instance for _, instance in placed}
-
-    def is_on_node(row: Revocation) -> bool:
-        """In this cluster, the ID is enough: an Envoy that resumes has a digest of those rows from 0.13.0."""
-        return (row.node, row.service_id) in placed if cluster else row.service_id in instances
-
-    return frozenset(
+    endpoints = [item for group in groups for item in group if item.cluster == cluster]
+    instances = {item.service_id for item in endpoints}
+    matches = frozenset(
         (row.kind, row.service, row.value)
         for row in revocations
         if (row.kind == "service" and row.value in services)
-        or (row.node and is_on_node(row))
+        or (not cluster and row.node and row.service_id in instances)
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
+    if not cluster:
+        return matches
+    # One item for each instance, because a linked cluster publishes only some of its certificates.
+    on_nodes = {(row.node, row.service) for row in revocations if row.node}
+    called = {(item.node, item.service_id) for item in endpoints}
+    return matches | {("node", node, instance) for node, instance in on_nodes & called}
 
 
 def remote_revocations_for(upstream: SidecarUpstream, snapshot: Snapshot) -> Revocations:

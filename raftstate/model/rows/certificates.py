@@ -89,7 +89,7 @@ class Revocation(Row, frozen=True):
 
     def is_for(self, node: str, instance: str) -> bool:
         """Whether it revokes this instance, and none with its ID on other nodes."""
-        return bool(self.node) and (self.node, self.service_id) == (node, instance)
+        return bool(self.node) and (self.node, self.service or self.service_id) == (node, instance)
 
 
 class CAConfig(Row, frozen=True):
