@@ -95,4 +95,4 @@ def _sort_directories() -> None:
     listdir = os.listdir
     glob = Path.glob
     os.listdir = lambda path=".": sorted(listdir(path))
-    Path.glob = lambda path, pattern: iter(sorted(glob(path, pattern)))
+    Path.glob = lambda path, pattern, **options: iter(sorted(glob(path, pattern, **options)))
