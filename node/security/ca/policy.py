@@ -132,18 +132,25 @@ def _check_name(kind: str, name: str) -> None:
 
 
 def _check_revoked(request: LeafRequest, instance: str, revocations: Iterable[Revocation]) -> None:
-    service = request.service
-    for row in sorted(revocations, key=lambda row: row.is_expired):  # first those with the operator's reason
-        matches = (row.kind == "service" and row.value == service) or (
-            row.kind == "instance" and instance != "" and row.value == instance and row.service in ("", service)
-        )
-        if matches or row.is_for(request.node, instance):
-            name = f"instance {instance!r} on {row.node}" if row.node else f"{row.kind} {row.value!r}"
-            raise LeafRejected(
-                f"{name} is revoked ({row.reason or 'no reason given'}): undo this with `lictor identity restore`",
-                reason="revoked",
-                http_status=403,
-            )
+    matches = [row for row in revocations if _forbids(row, request, instance)]
+    if not matches:
+        return
+    row = min(matches, key=lambda row: row.is_expired)  # one with the operator's reason, if there is any
+    name = f"instance {instance!r} on {row.node}" if row.node else f"{row.kind} {row.value!r}"
+    raise LeafRejected(
+        f"{name} is revoked ({row.reason or 'no reason given'}): undo this with `lictor identity restore`",
+        reason="revoked",
+        http_status=403,
+    )
+
+
+def _forbids(row: Revocation, request: LeafRequest, instance: str) -> bool:
+    if row.is_for(request.node, instance):
+        return True
+    if row.kind == "service":
+        return row.value == request.service
+    is_for_instance = row.kind == "instance" and instance != "" and row.value == instance
+    return is_for_instance and row.service in ("", request.service)
 
 
 def _check_registered(request: LeafRequest, registered_service: str | None) -> None:
