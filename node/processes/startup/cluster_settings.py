@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
@@ -124,21 +125,17 @@ class SettingsFollower:
             await self._wake.wait()
 
     async def _save_access(self) -> None:
-        if (servers := self._installation.servers_access) != self._saved_access:
-            try:
-                await asyncio.to_thread(update_private, self._files.servers_access, msgspec.json.encode(servers))
-                self._saved_access = servers
-            except (NodeError, OSError) as error:
-                self._log.warning("access", f"cannot save the servers' access settings yet: {error}")
+        servers = self._installation.servers_access
+        if servers == self._saved_access:
+            return
+        if await self._try_save(self._files.servers_access, servers, "the servers' access settings"):
+            self._saved_access = servers
 
     async def _follow(self, backend: Backend, apply: Callable[[], object]) -> None:
         self.settings = (await backend.query("settings.get", {})).decode(ClusterSettings)
         apply()  # first, so that a full disk cannot hold up a denial
-        try:
-            await asyncio.to_thread(update_private, self._files.cluster_settings, msgspec.json.encode(self.settings))
+        if await self._try_save(self._files.cluster_settings, self.settings, "the cluster's settings"):
             self._saved_version = self.settings.version
-        except Unwritable as error:  # nor must it hold up this server's own changes
-            self._log.warning("settings", f"cannot save the cluster's settings yet: {error}")
 
     async def _offer(self, backend: Backend, apply: Callable[[], object]) -> None:
         own = self._own
@@ -153,11 +150,18 @@ class SettingsFollower:
         self._offered = own
 
     async def _save_offered(self) -> None:
-        if (values := self._offered) != self._saved_offered:
-            try:
-                await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(values))
-                self._saved_offered = values
-            except Unwritable as error:  # a full disk must not hold up a denial
-                self._log.warning(
-                    "offered", f"cannot save this server's changed settings yet: {error}. {_IF_UNSAVED}"
-                )
+        values = self._offered
+        if values == self._saved_offered:
+            return
+        if await self._try_save(self._files.offered_settings, values, "this server's changed settings", _IF_UNSAVED):
+            self._saved_offered = values
+
+    async def _try_save(self, path: Path, value: object, subject: str, advice: str = "") -> bool:
+        """Return whether the file was saved. A failure only warns, so that a full disk holds up no change."""
+        try:
+            await asyncio.to_thread(update_private, path, msgspec.json.encode(value))
+        except Unwritable as error:
+            warning = f"cannot save {subject} yet: {error}"
+            self._log.warning(subject, f"{warning}. {advice}" if advice else warning)
+            return False
+        return True
