@@ -138,7 +138,10 @@ def published(store: Store, cluster: str) -> ReadResult:
 
 
 def _needed(revocations: Sequence[Revocation]) -> list[Revocation]:
-    """Leave out all but the newest revocations of expired certificates, whose connections are closed by now."""
+    """Leave out all but the newest revocations of expired certificates, which can open no new connection.
+
+    A linked cluster that has missed an omitted one may keep that certificate's open connections.
+    """
     expired = sorted((row for row in revocations if row.is_expired), key=lambda row: row.create_index)
     omitted = set(expired[:-EXPIRED_REVOCATIONS_MAX])
     return [row for row in revocations if row not in omitted]
