@@ -60,7 +60,10 @@ def main() -> int:
     )
     # Hypothesis is imported before pytest can rewrite its assertions.
     quiet = ("-q", "-W", "ignore::pytest.PytestAssertRewriteWarning")
-    return pytest.main([*quiet, "-m", "not (slow or root or external)", *(options.tests or tests)], plugins=[runner])
+    # The only other thread is the name server of `tests.support.plugins.isolation`, which also answers the forks.
+    forks = ("-W", "ignore:This process:DeprecationWarning:tests.mutation.runner")
+    selection = ("-m", "not (slow or root or external)", *(options.tests or tests))
+    return pytest.main([*quiet, *forks, *selection], plugins=[runner])
 
 
 if __name__ == "__main__":
