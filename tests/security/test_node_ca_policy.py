@@ -156,6 +156,11 @@ def test_malformed_service_names_are_refused(name: str) -> None:
         (Revocation("instance", "web-1", service="db"), False),
         (Revocation("instance", "web-2"), False),
         (Revocation("serial", "web-1"), False),
+        (Revocation("serial", "01", "web-1", node="client-1", service_id="web-1"), True),
+        (Revocation("serial", "01", "web-1", node="client-1", service_id="*"), True),
+        (Revocation("serial", "01", node="client-1", service_id="web-1"), True),
+        (Revocation("serial", "01", "web-1", node="client-2", service_id="web-1"), False),
+        (Revocation("serial", "01", "web-2", node="client-1", service_id="web-2"), False),
     ],
 )
 def test_a_revoked_identity_gets_no_leaf(row: Revocation, refused: bool) -> None:

@@ -173,6 +173,18 @@ async def test_expired_leaves_can_be_named(tmp_path: Path, servers: Servers, mon
         assert (await node.agent.leaves.serials_of("job-1"))[first.serial_number] is True
 
 
+async def test_a_leaf_without_a_file_can_be_named(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        current = await (await deploy(node, "job-1")).wait(0, 1.0)
+        for file in await eventually(lambda: files(tmp_path)):
+            file.unlink()
+        assert await node.agent.leaves.serials_of("job-1") == {current.serial_number: False}
+
+
+def test_a_leaf_with_a_damaged_time_does_not_count_as_expired() -> None:
+    assert not leaf._has_passed("2O27-01-01T00:00:00Z")
+
+
 async def test_a_saved_leaf_with_a_flipped_bit_is_not_used(tmp_path: Path, servers: Servers) -> None:
     async with agent(tmp_path, servers) as node:
         intact = (await deploy(node, "job-1")).leaf

@@ -45,3 +45,9 @@ def test_a_linked_cluster_s_revocation_on_a_node_spares_the_same_id_elsewhere(no
     revoked = [Revocation("serial", serial, "db-1", node=node, service_id="*") for serial in ("0a", "0b")]
     assert bool(revocations_for(upstream, revoked, "dc2")) is closes
     assert revocations_for(upstream, revoked[:1], "dc2") == revocations_for(upstream, revoked, "dc2")
+
+
+@pytest.mark.parametrize(("instance", "closes"), [("db-1", True), ("db-2", False)])
+def test_a_local_revocation_on_a_node_ends_only_the_calls_to_its_instance(instance: str, closes: bool) -> None:
+    revoked = Revocation("serial", "0a", instance, node="host-1", service_id=instance)
+    assert revocations_for(SERVING, [revoked]) == ({("serial", instance, "0a")} if closes else set())

@@ -8,10 +8,11 @@ import pytest
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.election_rpcs import ELECTION_KEY, Election
 from node.observability.history import older
-from node.observability.history.cluster_events import reserved_key_changes
+from node.observability.history.cluster_events import reserved_key_changes, revocation_change
 from node.observability.history.selection import Viewer, needles_of, selects
 from node.server.membership.elections import with_outage
 from raftstate.acl import DENY_ALL
+from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
 
 
 @pytest.mark.parametrize(
@@ -32,6 +33,25 @@ def test_an_outage_begins_when_the_last_server_lost_its_leader(lost_s, events):
     election = with_outage(Election("a", 2, 100.0), reports, last_write=10.0)
     changes = reserved_key_changes(SimpleNamespace(key=ELECTION_KEY, value=msgspec.json.encode(election)))
     assert " ".join(f"{change.action}:{change.time:g}" for change in changes) == events
+
+
+LEAKED = Revocation("serial", "01", "web-1", "leaked", node="n1", service_id="web-1")
+EXPIRED = msgspec.structs.replace(LEAKED, reason=EXPIRED_REASON)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "action"),
+    [
+        (None, LEAKED, "revoked"),
+        (None, EXPIRED, "revoked"),
+        (EXPIRED, LEAKED, "revoked"),
+        (LEAKED, EXPIRED, None),
+        (EXPIRED, None, h.RESTORED),
+    ],
+)
+def test_marking_a_revoked_certificate_as_expired_is_no_event(old, new, action):
+    change = revocation_change(None, old, new)
+    assert (change and change.action) == action
 
 
 @pytest.mark.parametrize("kind", [h.RAFT, h.CA, h.EVENT, h.REVOCATION])

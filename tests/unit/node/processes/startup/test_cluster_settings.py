@@ -2,12 +2,15 @@
 
 import asyncio
 import errno
+from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from node.backend.interface import QueryResult
+from node.backend.protocol.access_settings import AccessDefaults
 from node.host import files
 from node.host.directory import StateDirectory
 from node.processes.startup.cluster_settings import SettingsFollower
@@ -71,13 +74,16 @@ async def test_a_change_can_be_taken_back(tmp_path: Path, responds: bool) -> Non
     assert cluster.rows[POLICY].field_value == "deny"
 
 
-async def test_a_full_disk_does_not_hold_up_a_denial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_does_not_hold_up_a_denial(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     cluster = Cluster()
     await run_server(tmp_path, cluster, "deny", lambda saved: True)
     await run_server(tmp_path, cluster, "allow", lambda saved: f'"{POLICY}":"allow"' in saved)
     full = files.Unwritable(tmp_path, OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr(files, "write_private", Mock(side_effect=full))
     await run_server(tmp_path, cluster, "deny", lambda saved: cluster.rows[POLICY].field_value == "deny")
+    assert "use lictor settings set to take a change back" in caplog.text
 
 
 async def test_a_reload_takes_back_a_change_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,3 +117,49 @@ async def test_a_reload_takes_back_a_change_on_a_full_disk(tmp_path: Path, monke
     finally:
         running.cancel()
         await asyncio.wait([running])
+
+
+@asynccontextmanager
+async def following(installation: ClusterFile, cluster: Cluster):
+    """Yield a running follower, once it has saved its own settings."""
+    local = installation.local
+    local.node.data_dir.mkdir(parents=True, exist_ok=True)
+    follower = SettingsFollower(local.cluster, local.node, installation)
+    running = asyncio.create_task(follower.run(cluster, Mock()))
+    try:
+        await eventually(lambda: not local.node.is_server or follower._saved_offered)
+        yield follower
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+
+
+async def test_a_heartbeat_wakes_a_server_only_if_it_has_work(tmp_path: Path) -> None:
+    cluster = Cluster()
+    installation = configured(tmp_path, "allow")
+    async with following(installation, cluster) as follower:
+        follower.announce(follower.settings.version)
+        assert not follower._wake.is_set()
+
+        installation.local = configured(tmp_path, "deny").local
+        follower.reload(installation.local)
+        follower.announce(follower.settings.version)
+        await eventually(lambda: follower._saved_offered[POLICY] == "deny")
+        assert cluster.written == ["deny"]
+
+        cluster.rows[POLICY] = msgspec.structs.replace(cluster.rows[POLICY], field_value="allow", modify_index=9)
+        follower.announce("newer")
+        await eventually(lambda: follower.settings.rows[0].field_value == "allow")
+
+
+async def test_a_client_agent_keeps_its_servers_access_settings_through_a_restart(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.toml"
+    file.write_text(f'{SERVER}[nodes.c]\nrole = "client"\nadvertise_address = "192.0.2.2"\n')
+    strict = AccessDefaults(True, "deny", "deny")
+    installation = ClusterFile(file, "c")
+    async with following(installation, Cluster()) as follower:
+        follower.follow_access(strict)
+        await eventually(StateDirectory(installation.local.node.data_dir).servers_access.exists)
+    restarted = ClusterFile(file, "c")
+    async with following(restarted, Cluster()):
+        assert restarted.servers_access == strict
