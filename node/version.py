@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-LICTOR_VERSION = "0.14.0"
+LICTOR_VERSION = "0.15.0"
 """The version of this release; ``pyproject.toml`` reads it from here."""
 CONSUL_VERSION = "1.20.0"
 CONSUL_BUILD_DATE = "2025-01-01T00:00:00Z"

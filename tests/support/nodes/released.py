@@ -34,7 +34,7 @@ V0_12 = Release("7e15043c7", 9, "0.12.0")
 V0_10 = Release("32b421d57", 8, "0.10.0")
 """The newest release whose programs are rejected."""
 V0_13 = Release("59b8ca895", 9, "0.13.0")
-PREVIOUS = V0_13
+PREVIOUS = Release("e40d9efc5", 10, "0.14.0")
 """The release from which a rolling upgrade works."""
 
 
