@@ -33,6 +33,7 @@ from raftstate.entries.kinds.service_resolver import (
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
 from raftstate.entries.schema import BadEntry, Duration, NamespacedSchema
+from raftstate.model.level_rules import rules_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.proxy import plan as model
 from raftstate.model.proxy.plan import (
@@ -58,8 +59,6 @@ Lookup = Callable[[str, str], Mapping[str, Any] | NamespacedSchema | None]
 """(kind, name) -> the entry, as a mapping or already parsed, or None."""
 SPLITS_MAX = 1024
 """The maximum number of splits in one splitter, including the splits of nested splitters."""
-SPLIT_PROTOCOL_LEVEL = 8
-"""From this feature level on, a name that is split between HTTP services takes their protocol, as in Consul."""
 NODES_MAX = 4096
 NESTING_MAX = 64
 """The maximum nesting depth of splitters. It applies only to a plan that is compiled with a budget."""
@@ -166,7 +165,9 @@ class _Compiler:
         port: str,
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
-        self._at_gateway, self._budget, self._level = at_gateway, budget, level
+        self._at_gateway = at_gateway
+        self._budget = budget
+        self._rules = rules_at(level)
         self._cluster, self._port = cluster, port
         self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
@@ -179,7 +180,7 @@ class _Compiler:
         service = self._service
         router: RouterEntry | None = None if self._port else self._entry(ROUTER, service)
         only_splits = router is None and not self._port and self._entry(SPLITTER, service) is not None
-        self._awaits_protocol = only_splits and self._level >= SPLIT_PROTOCOL_LEVEL
+        self._awaits_protocol = only_splits and self._rules.split_takes_protocol
         start = self._route(router) if router is not None else self._start_node(service, "", ROUTER, service, "")
         node = self._nodes[start]
         is_default = (
@@ -423,7 +424,7 @@ class _Compiler:
         if not (reference.datacenter or reference.peer):
             return default
         cluster = cluster_of(reference.datacenter, reference.peer, self._datacenter)
-        if self._level < 2 and (reference.peer or reference.datacenter != self._datacenter):
+        if not self._rules.allows_linked_clusters and (reference.peer or reference.datacenter != self._datacenter):
             text = (
                 f"calls to {describe_cluster(cluster or reference.datacenter)} need feature level 2: upgrade all "
                 "servers first"

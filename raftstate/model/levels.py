@@ -10,16 +10,16 @@ An upgrade may stay unfinalized for a week, so Lictor's own background work must
 When you add something that the last release cannot apply, declare its level where it is defined:
 
     class SetPeer(Command, frozen=True):                # a command, or a struct within one
-        since_level: ClassVar[int] = 10
+        since_level: ClassVar[int] = 11
 
     class Node(Wire, frozen=True):                      # a field of a command, a row or an entry's schema
-        field_levels: ClassVar[Mapping[str, int]] = {"peer": 10}
+        field_levels: ClassVar[Mapping[str, int]] = {"peer": 11}
         peer: str = ""
 
     class ProviderEntry(Entry, frozen=True):            # an entry that omits a field which was required
         def needed_level(self) -> RequiredLevel: …
 
-    API_GATEWAY = Kind("api-gateway", …, level=10)      # a kind of configuration entry, in `raftstate.entries.kinds`
+    API_GATEWAY = Kind("api-gateway", …, level=11)      # a kind of configuration entry, in `raftstate.entries.kinds`
 
 A configuration entry is written to the Raft log with the keys that the user supplied, and an older server rejects a
 key that it does not know. A field of an entry therefore needs its level whenever its key is present, even with the
@@ -27,6 +27,8 @@ default value.
 
 Nothing else is needed: no check in a handler, and none in the state machine. A new table sets `since_level` too, so
 that its digest is omitted while it is empty. A field that the last release stores but ignores needs no level.
+
+If an existing command gets another outcome, add a rule to `raftstate.model.level_rules`.
 
 Once `OLDEST_LEVEL` has reached a declaration, delete it from commands and entries. Those of rows, tables and kinds
 stay, because digests and the replay of old logs read them.
@@ -42,12 +44,12 @@ import msgspec
 from msgspec import inspect
 from msgspec.structs import FieldInfo, fields
 
-LEVEL = 10
+LEVEL = 11
 """The level that this release supports.
 
 All features added between two releases share one level, so raise it with the first such feature after a release.
 """
-OLDEST_LEVEL = 9
+OLDEST_LEVEL = 10
 """Nodes that support less are rejected, and a leader raises the cluster to this level before any other write.
 
 So no write declares a level up to this one. The state machine still replays the logs of lower levels.

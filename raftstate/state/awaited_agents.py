@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.rows.catalog import ALIVE_OUTPUT, AWAITED_LEVEL, AWAITED_OUTPUT, PASSING, SERF_HEALTH, is_awaited
+from raftstate.model.rows.catalog import ALIVE_OUTPUT, AWAITED_OUTPUT, PASSING, SERF_HEALTH, is_awaited
 from raftstate.state import catalog
 from raftstate.state.certificate_authority import trust_domain_of
 from raftstate.state.exports import SERVERS_SERVICE
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 
 
 def await_agents(step: Step, replaced: Store) -> None:
     """Give the note to exactly the agents that are awaited once a backup has replaced the state."""
-    if level_of(replaced) < AWAITED_LEVEL:
+    if not rules_of(replaced).restore_awaits_agents:
         return
     is_rebuild = _is_rebuild(step.store, replaced)
     for node in sorted(_client_agents(step.store)):

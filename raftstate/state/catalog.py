@@ -11,9 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftstate.model.rows.catalog import (
-    AWAITED_LEVEL,
     CRITICAL,
-    HIDDEN_VERSION_LEVEL,
     KIND_TYPICAL,
     SERF_HEALTH,
     Check,
@@ -36,15 +34,12 @@ from raftstate.state.commands import (
     RegisterService,
 )
 from raftstate.state.kubernetes.tables import forget_node
-from raftstate.state.levels import AS_CONSUL_LEVEL, level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.migration_tables import migration_of
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
 from raftstate.state.step import Step, equal_except_indexes
 from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import in_order
-
-SIGNALS_LEVEL = 5
-"""Below this feature level, some updates touch fewer watch keys, as on the servers of release 0.6.0."""
 
 
 def register_node(step: Step, command: RegisterNode) -> bool:
@@ -144,7 +139,7 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True, external: bo
     row = step.stamp(node, old)
     if row is None:
         return
-    if old is not None and same_except_version(row, old) and level_of(step.store) >= HIDDEN_VERSION_LEVEL:
+    if old is not None and same_except_version(row, old) and rules_of(step.store).hides_agent_version:
         row = msgspec.structs.replace(row, modify_index=old.modify_index)
     nodes.put(row.node, row)
     step.touch("nodes")
@@ -153,7 +148,7 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True, external: bo
         step.touch("service", service.service)
         if destination := destination_of(service):
             step.touch("connect", destination)
-    if old is not None and row.meta != old.meta and level_of(step.store) >= SIGNALS_LEVEL:
+    if old is not None and row.meta != old.meta and rules_of(step.store).touches_all_listings:
         for check in in_order(step.store.checks.by_node.get(row.node, {})):
             touch_check(step, check)  # lists of checks can be filtered by node metadata
 
@@ -162,8 +157,8 @@ def _is_reserved(step: Step, node: str, *, external: bool) -> bool:
     """Whether a node keeps its name from one with another ID. As in Consul, a live agent does."""
     check = step.store.checks.rows.get((node, SERF_HEALTH))
     if check is None:
-        return not external or level_of(step.store) < AS_CONSUL_LEVEL
-    if is_awaited(check) and level_of(step.store) >= AWAITED_LEVEL:
+        return not external or not rules_of(step.store).external_node_can_be_replaced
+    if is_awaited(check) and rules_of(step.store).restore_awaits_agents:
         return False
     return check.status != CRITICAL
 
@@ -171,8 +166,8 @@ def _is_reserved(step: Step, node: str, *, external: bool) -> bool:
 def put_service(step: Step, service: ServiceInstance) -> None:
     """Store an instance on a node that is registered."""
     store = step.store
-    level = level_of(store)
-    service = validated_service(service, level)
+    rules = rules_of(store)
+    service = validated_service(service, rules)
     if service.node not in store.nodes.rows:
         raise Refused(UNKNOWN_NODE, f"Missing node registration of {service.node!r}: register the node first")
     key = (service.node, service.id)
@@ -194,7 +189,7 @@ def put_service(step: Step, service: ServiceInstance) -> None:
     if not listing_unchanged:
         _touch_listing(step, names)
     is_relabelled = old is None or (old.service, old.tags) != (row.service, row.tags)
-    if is_relabelled or level >= SIGNALS_LEVEL:
+    if is_relabelled or rules.touches_all_listings:
         step.touch(INSTANCE_LIST)
     if is_relabelled and key in store.checks.by_instance:
         for check in [*store.checks.by_instance[key].values()]:

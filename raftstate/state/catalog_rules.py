@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from raftstate.model.level_rules import Rules
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import (
     KIND_CONNECT_PROXY,
@@ -20,7 +21,6 @@ from raftstate.model.rows.catalog import (
 from raftstate.model.rows.registration_limits import (
     OLDER_TAG_CHARS_MAX,
     OLDER_TAGS_MAX,
-    RELAXED_LEVEL,
     TAGS_BYTES_MAX,
     TAGS_MAX,
 )
@@ -78,10 +78,10 @@ def require_check(check: Check) -> None:
         raise Refused(INVALID, f"output and notes of check {check.check_id!r} are limited to {OUTPUT_MAX} characters")
 
 
-def validated_service(service: ServiceInstance, level: int) -> ServiceInstance:
-    """Return an instance as it is stored at a feature level. Raises Refused."""
+def validated_service(service: ServiceInstance, rules: Rules) -> ServiceInstance:
+    """Return an instance as it is stored under these rules. Raises Refused."""
     is_in_mesh = service.kind != KIND_TYPICAL or service.connect_native
-    if is_in_mesh or service.service == "*" or level < RELAXED_LEVEL:
+    if is_in_mesh or service.service == "*" or not rules.relaxes_names_and_tags:
         require_service_name(service.service)
     else:
         require_name(service.service, "service name")
@@ -98,7 +98,7 @@ def validated_service(service: ServiceInstance, level: int) -> ServiceInstance:
     problem = service_ports_problem(service.kind, service.ports, service.port)
     if problem := problem or (service.proxy.ports_problem() if service.proxy is not None else ""):
         raise Refused(INVALID, f"service {service.id!r}: {problem}")
-    if level < RELAXED_LEVEL:
+    if not rules.relaxes_names_and_tags:
         _require_older_tags(service)
     elif service.tags:
         _require_tags(service)

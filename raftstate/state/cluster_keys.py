@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from raftstate.model.rows.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import SetKeyState
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import Table
@@ -20,8 +20,6 @@ class KeyStates(Table[str, KeyState]):
 
 
 NO_STATE = KeyState("")
-KEEPS_NODE_CA_LEVEL = 4
-"""Below this feature level, a restore keeps the node CA only in a cluster that has a `KeyState`."""
 
 
 def key_state(store: Store) -> KeyState:
@@ -45,7 +43,7 @@ def keep_keys(restored: Store, replaced: Store, index: int) -> None:
     backup's row applies only in a cluster that has none, such as a rebuilt one.
     """
     state, saved = key_state(replaced), key_state(restored)
-    if state is not NO_STATE or level_of(replaced) >= KEEPS_NODE_CA_LEVEL:
+    if state is not NO_STATE or rules_of(replaced).restore_keeps_node_ca:
         _keep_node_ca(restored, replaced)
     if state is NO_STATE:
         return

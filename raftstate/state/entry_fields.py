@@ -1,8 +1,8 @@
 """What a ``service-intentions`` entry keeps when its sources change: its ``JWT`` and its ``Meta``.
 
 An entry that was written whole has its ``Meta`` in its row of `EntryJwts`. Other entries have none recorded: those
-from before `OWNED_LEVEL`, and those that were created with their first intention. They have the ``Meta`` of their
-first source, which is recorded as soon as a change of the sources would alter it.
+from before the rule ``entry_owns_jwt_and_meta``, and those that were created with their first intention. They have
+the ``Meta`` of their first source, which is recorded as soon as a change of the sources would alter it.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from msgspec import UNSET
 from raftstate.model.rows.intention import Intention
 from raftstate.state import entry_jwt
 from raftstate.state.commands import SetEntryJwt
-from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwt, EntryJwts, sources_of
+from raftstate.state.entry_jwt import EntryJwt, EntryJwts, sources_of
 from raftstate.state.intention_tables import IntentionKey
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.names import require_meta, require_service_name
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -63,7 +63,7 @@ def own_meta(store: Store, source: Intention) -> Meta:
 
 
 def record(step: Step, row: EntryJwt) -> None:
-    """Store an entry's own fields, and wake its watchers if it is now read differently. From `OWNED_LEVEL`."""
+    """Store an entry's own fields, and wake its watchers if it is now read differently."""
     store = step.store
     service = row.service
     before = _as_read(store, service)
@@ -80,10 +80,10 @@ def _as_read(store: Store, service: str) -> object:
 
 
 def put(step: Step, command: SetEntryJwt, *, within_batch: bool = False) -> bool:
-    """Set an entry's own fields. Below `OWNED_LEVEL`, only an entry that has sources can have a JWT."""
+    """Set an entry's own fields. Until it owns them, only an entry that has sources can have a JWT."""
     store = step.store
     service = command.service
-    if level_of(store) < OWNED_LEVEL:
+    if not rules_of(store).entry_owns_jwt_and_meta:
         if sources_of(store, service):
             entry_jwt.record(step, service, command.jwt)
         return True
@@ -100,7 +100,7 @@ def put(step: Step, command: SetEntryJwt, *, within_batch: bool = False) -> bool
 
 def after_source_change(step: Step) -> None:
     """Finish a command that has written or deleted one intention. Its entry keeps its JWT and its ``Meta``."""
-    if level_of(step.store) < OWNED_LEVEL:
+    if not rules_of(step.store).entry_owns_jwt_and_meta:
         entry_jwt.remove_unused(step)
         return
     for service, former in former_entries(step.store).items():
@@ -116,7 +116,7 @@ def after_batch(step: Step, stated: Collection[str]) -> None:
     had a use for it. An entry without a recorded ``Meta`` has the one that all of its sources now share.
     """
     store = step.store
-    if level_of(store) < OWNED_LEVEL:
+    if not rules_of(store).entry_owns_jwt_and_meta:
         entry_jwt.remove_unused(step)
         return
     for service, former in former_entries(store).items():

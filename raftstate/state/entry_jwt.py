@@ -1,9 +1,8 @@
 """The top-level ``JWT`` of ``service-intentions`` entries.
 
 Each intention carries the requirement that is enforced for it, so sidecars never read this table. The table records
-the requirement that applies to a source without a ``JWT`` of its own. Below `SINCE_LEVEL` nothing is recorded, and
-the top-level ``JWT`` is the requirement that all sources share. `raftstate.state.entry_fields` decides what an entry
-keeps when its sources change.
+the requirement that applies to a source without a ``JWT`` of its own. `raftstate.state.entry_fields` decides what an
+entry keeps when its sources change.
 """
 
 from __future__ import annotations
@@ -17,20 +16,16 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state.changes import WatchKey
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Table
-
-SINCE_LEVEL = 2
-OWNED_LEVEL = 10
-"""From this level, an entry's ``JWT`` and ``Meta`` do not depend on its sources."""
 
 
 class EntryJwt(Wire, frozen=True):
     """The top-level ``JWT`` and the ``Meta`` of one service's entry."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"meta": OWNED_LEVEL}
+    field_levels: ClassVar[Mapping[str, int]] = {"meta": 10}
     service: str
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """None: the entry has none, even if all of its sources share a requirement."""
@@ -41,12 +36,12 @@ class EntryJwt(Wire, frozen=True):
 class EntryJwts(Table[str, EntryJwt]):
     """The entries' own fields by destination service, for services whose intentions have a JWT or metadata."""
 
-    name, row_type, keyed_by, since_level = "entry-jwts", EntryJwt, "service", SINCE_LEVEL
+    name, row_type, keyed_by, since_level = "entry-jwts", EntryJwt, "service", 2
 
 
 def is_recorded(store: Store) -> bool:
     """Whether the cluster records top-level JWTs."""
-    return level_of(store) >= SINCE_LEVEL
+    return rules_of(store).records_entry_jwt
 
 
 def has_entry(store: Store, service: str) -> bool:
@@ -54,7 +49,7 @@ def has_entry(store: Store, service: str) -> bool:
     if sources_of(store, service):
         return True
     row = store.of(EntryJwts).rows.get(service)
-    return row is not None and row.jwt is not None and level_of(store) >= OWNED_LEVEL
+    return row is not None and row.jwt is not None and rules_of(store).entry_owns_jwt_and_meta
 
 
 def mark_changed(step: Step, watch: WatchKey) -> None:
@@ -117,7 +112,7 @@ def remove(step: Step, service: str) -> None:
 
 
 def remove_unused(step: Step) -> None:
-    """Remove the JWT of each entry whose sources are all exempt or have all been deleted. Below `OWNED_LEVEL`."""
+    """Remove the JWT of each entry whose sources are all exempt or deleted. Only until entries own their JWT."""
     for service in list(step.store.of(EntryJwts).rows):
         if not is_used_by(sources_of(step.store, service)):
             remove(step, service)

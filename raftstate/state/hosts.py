@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from raftstate.model.level_rules import Rules
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.acl import ANONYMOUS_ID, Token, expired
 from raftstate.model.rows.hosts import (
@@ -22,7 +23,7 @@ from raftstate.model.rows.hosts import (
 from raftstate.state import acl, catalog, certificate_authority
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import trust_domain_of
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import CONFLICT, INVALID, NOT_ADMITTED, Refused
 from raftstate.state.result import ReadResult
@@ -34,8 +35,6 @@ JOIN_TOKENS = ("join-tokens",)
 BANS = ("host-bans",)
 """The watch key of changes that may make `is_banned` true."""
 NAMES_MAX = 64
-RECORDED_LEVEL = 4
-"""From this feature level on, every host that has ACL tokens is recorded. 0.5.0 omitted a cluster's first server."""
 _UNKNOWN_TIME = "unknown"
 _UNKNOWN = "name:"
 """Starts the ID of the row that bans a name whose certificates were never recorded."""
@@ -253,10 +252,10 @@ def _is_host_id(id: str) -> bool:
     return len(id) == 16 and set(id) <= set("0123456789abcdef") and id.strip("0") != ""
 
 
-def keep_hosts(step: Step, replaced: Store, saved_level: int) -> None:
+def keep_hosts(step: Step, replaced: Store, saved_rules: Rules) -> None:
     """Keep the current hosts and their credentials when a backup is restored: it neither readmits nor bans any."""
     hosts, current = step.store.of(Hosts), in_order(replaced.of(Hosts).rows)
-    if saved_level < RECORDED_LEVEL <= level_of(replaced):
+    if rules_of(replaced).records_every_host and not saved_rules.records_every_host:
         for id, node in unrecorded_hosts(step.store).items():
             step.put(hosts, Host(id, (node,)))
     for host in current:
@@ -293,7 +292,7 @@ def _keep_acl_tokens(step: Step, replaced: Store) -> None:
 
 def token_owner(store: Store, token: Token) -> str:
     """Return the node of the host whose ID starts a token's accessor ID; empty if it is not a host's token."""
-    if level_of(store) < RECORDED_LEVEL:
+    if not rules_of(store).records_every_host:
         return described_owner(token.description)
     host = store.of(Hosts).rows.get(host_id_in(token.accessor_id))
     return host.names[-1] if host is not None and host.names else ""
@@ -305,7 +304,7 @@ def ids_with_tokens(store: Store, node: str) -> set[str]:
 
 
 def unrecorded_hosts(store: Store) -> dict[str, str]:
-    """Return, by ID, the nodes that a state below `RECORDED_LEVEL` knows only from their tokens' descriptions.
+    """Return, by ID, the nodes that are known only from their tokens' descriptions; see ``records_every_host``.
 
     A server was issued two tokens. One whose ID has nothing in common with any other, such as a clone, is a user's.
     """

@@ -16,19 +16,17 @@ from raftstate.entries.references import (
     references_of_intention,
 )
 from raftstate.state import entry_jwt, intentions, service_intentions
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.store import Store
 
-SINCE_LEVEL = 2
-"""Older servers accept these deletions, and their logs must replay to the same state."""
 USERS_LISTED_MAX = 5
 
 
 def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
     """Raise Refused if the state still refers to one of the deleted entries."""
     users: dict[EntryKey, set[str]] = {key: set() for key in deleted if key[0] in REFERENCED_KINDS}
-    if not users or level_of(store) < SINCE_LEVEL:
+    if not users or not rules_of(store).protects_entries_in_use:
         return
     for key, user in _references(store):
         if key in users:

@@ -9,8 +9,7 @@ import msgspec
 
 from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
-from raftstate.state.kv_tables import TreeTombstones
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.lock_delays import admits_lock
 from raftstate.state.lock_indexes import first_lock_index
 from raftstate.state.migration_tables import fence_read
@@ -90,7 +89,7 @@ def kv_delete_tree(step: Step, command: KVDeleteTree) -> bool:
     """Delete every key with a prefix. A large tree is cut out as a whole, and leaves a single tombstone."""
     store = step.store
     ranges = _ranges_of(command)
-    can_cut = level_of(store) >= TreeTombstones.since_level
+    can_cut = rules_of(store).cuts_large_trees
     keys = list(islice(_keys_in(store, ranges), SMALL_TREE_KEYS_MAX + 1 if can_cut else None))
     if can_cut and keys and len(keys) + len(step.touched) > SMALL_TREE_KEYS_MAX:
         for start, end in ranges:
@@ -127,7 +126,7 @@ def reap_tombstones(store: Store) -> None:
     for tombstones in (store.kv_tombstones, store.kv_tree_tombstones):
         if not tombstones.is_full():
             continue
-        if level_of(store) >= TreeTombstones.since_level:
+        if rules_of(store).cuts_large_trees:
             tombstones.reap(store.floors)
         else:
             tombstones.reap_older_half(store.floors)

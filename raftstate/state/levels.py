@@ -7,6 +7,7 @@ from typing import Any
 from raftstate.entries import KINDS, BadEntry, check_entry
 from raftstate.entries.checks import body_fields, read_entry
 from raftstate.entries.schema import type_info_of
+from raftstate.model.level_rules import Rules, rules_at
 from raftstate.model.levels import (
     LEVEL,
     NO_LEVEL,
@@ -23,18 +24,17 @@ from raftstate.state.store import Store
 KEY = INTERNAL_PREFIX + "level"
 HOLD_KEY = f"{INTERNAL_PREFIX}level-hold/{LEVEL}"
 """The seconds for which `LEVEL` is still held back, so that an upgrade can be rolled back. A new cluster has 0."""
-TXN_OPERATIONS_MAX_AT_LEVEL_0 = 64
-"""The maximum number of operations in a transaction at level 0."""
-AS_CONSUL_LEVEL = 8
-"""Below this level, some catalog writes, transactions and splitters have other outcomes than in Consul."""
-KEEPS_REVOCATIONS_LEVEL = 10
-"""Below this level, a restore replaces the revocations with those of the backup."""
 
 
 def level_of(store: Store) -> int:
     """Return the cluster's level. It is 0 while any server may predate feature levels."""
     row = store.kv.rows.get(KEY)
     return int(row.value) if row is not None and row.value is not None and row.value.isdigit() else 0
+
+
+def rules_of(store: Store) -> Rules:
+    """Return the rules of the cluster's level."""
+    return rules_at(level_of(store))
 
 
 def has_default(store: Store, default: new_defaults.NewDefault) -> bool:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.certificates import Revocation
-from raftstate.model.rows.linked_trust import WORKING_LEVEL, LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
 from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.state import certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
@@ -31,8 +31,6 @@ LINK_KEYS = (LINKS, PEERINGS)
 """The watch keys that change `linked_clusters`."""
 EXPIRED_REVOCATIONS_MAX = 1000
 """They take a third of what a linked cluster stores for this one."""
-_NO_INSTANCE = "*"
-"""No certificate has this ID, whereas a sidecar can have an empty one."""
 
 
 class LinkedTrusts(Table[str, LinkedTrust]):
@@ -41,7 +39,7 @@ class LinkedTrusts(Table[str, LinkedTrust]):
     name, row_type, keyed_by, since_level = "linked-trust", LinkedTrust, "cluster", 2
 
     def digest_input(self, key: str, row: LinkedTrust) -> Any:
-        return without_unused_fields(row, since_level=WORKING_LEVEL)
+        return without_unused_fields(row, since_level=10)
 
 
 def fingerprint(root_pem: str) -> str:
@@ -148,8 +146,5 @@ def _needed(revocations: Sequence[Revocation]) -> list[Revocation]:
 
 
 def _published_revocation(row: Revocation) -> Revocation:
-    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number.
-
-    Only ``service`` has the instance's ID. An agent of 0.13.0 would end the calls to ``service_id`` on all nodes.
-    """
-    return Revocation(row.kind, row.value, row.service, node=row.node, service_id=_NO_INSTANCE if row.node else "")
+    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number."""
+    return Revocation(row.kind, row.value, row.service or row.service_id, node=row.node)

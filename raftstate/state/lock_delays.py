@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftstate.state.commands import EndLockDelays
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Group, Table, UndoLog
@@ -47,9 +47,9 @@ class DelayedKeys(Table[str, DelayedKey]):
 
 
 def begin(step: Step, keys: Iterable[str], length_ns: int) -> None:
-    """Begin a lock delay on these keys. Servers up to 0.8.0 measure it in log time."""
+    """Begin a lock delay on these keys."""
     store = step.store
-    if level_of(store) < DelayedKeys.since_level:
+    if not rules_of(store).leader_times_lock_delays:
         for key in keys:
             store.lock_delays.put(key, store.clock_us + length_ns // 1000)
         return

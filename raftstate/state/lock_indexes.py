@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from raftstate.model.rows.kv import KVEntry
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.store import Store
 from raftstate.state.table import ValueTable
 
@@ -27,7 +27,7 @@ def first_lock_index(store: Store, key: str) -> int:
 
 def keep_lock_indexes(restored: Store, replaced: Store) -> None:
     """Carry the highest values over into a backup that replaces the state."""
-    if level_of(replaced) < LockIndexFloors.since_level:
+    if not rules_of(replaced).restore_keeps_lock_indexes:
         return
     for key, lock_index in replaced.of(LockIndexFloors).rows.items():
         _raise_to(restored, key, lock_index, holder=msgspec.UNSET)

@@ -15,7 +15,7 @@ from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import Row
 from raftstate.state.kubernetes.mesh_names import port_table
 from raftstate.state.kubernetes.selection import Selection
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -45,7 +45,7 @@ class PortTables(Table[str, StoredPorts]):
 def update_ports(step: Step, service: str) -> PortTable | None:
     """Update and return the table of a service in the mesh; None if it has none."""
     store = step.store
-    if level_of(store) < PortTables.since_level:
+    if not rules_of(store).keeps_port_tables:
         return None
     key = name_key(service)
     tables = store.of(PortTables)

@@ -20,7 +20,7 @@ from raftstate.state.commands import ClearDiscardedChanges, ReplicateObjects, Re
 from raftstate.state.entry_jwt import EntryJwt
 from raftstate.state.global_objects import TABLES, is_global, object_key, row_key, table_of
 from raftstate.state.intention_tables import intention_key, intention_watch_keys
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
 from raftstate.state.replication_tables import DiscardedChanges, ReplicationStates, replication_state
 from raftstate.state.result import ReadResult
@@ -90,7 +90,7 @@ def replicate(step: Step, command: ReplicateObjects) -> bool:
 
 def is_own_host_token(store: Store, row: Any) -> bool:
     """Whether a row is the token of one of this cluster's hosts, which the first replication makes local."""
-    return isinstance(row, Token) and level_of(store) >= hosts.RECORDED_LEVEL and bool(hosts.token_owner(store, row))
+    return isinstance(row, Token) and rules_of(store).records_every_host and bool(hosts.token_owner(store, row))
 
 
 def _decode(store: Store, change: ObjectChange) -> Any:

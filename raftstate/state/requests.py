@@ -12,7 +12,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from raftstate.state.commands import ExpireRequests, ForgetRequests
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.refusal import INVALID, RESULT_DROPPED, Refusal, Refused
 from raftstate.state.request_ids import GENERATED
 from raftstate.state.request_table import Requests
@@ -42,8 +42,8 @@ def evict_requests(store: Store, index: int) -> None:
     is_over = len(requests.rows) > REQUESTS_MAX or requests.weight > REQUEST_WEIGHT_MAX
     if not is_over and index % _SWEEP_INTERVAL:
         return
-    if level_of(store) < ExpireRequests.since_level:
-        _evict_as_older_servers(store, index)
+    if not rules_of(store).expires_requests_by_command:
+        _evict_by_log_time(store, index)
         return
     if len(requests.rows) > REQUESTS_MAX:
         _evict_ids(requests)
@@ -68,8 +68,8 @@ def _drop_large_results(requests: Requests) -> None:
         requests.put(request.request_id, replace(request, value=None, refusal=refusal))
 
 
-def _evict_as_older_servers(store: Store, index: int) -> None:
-    """Servers up to 0.8.0 forget the oldest IDs for any excess, and measure their age in log time."""
+def _evict_by_log_time(store: Store, index: int) -> None:
+    """Forget the oldest IDs for any excess, and measure their age in log time."""
     requests = store.requests
     count = len(requests.rows)
     surplus = 0

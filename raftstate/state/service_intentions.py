@@ -19,10 +19,10 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import entry_fields, entry_jwt, intentions
 from raftstate.state.commands import UpsertIntention
-from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwt, EntryJwts
+from raftstate.state.entry_jwt import EntryJwt, EntryJwts
 from raftstate.state.instance_allows import contradiction
 from raftstate.state.intention_tables import intention_key
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.names import require_meta, require_service_name
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
@@ -60,13 +60,14 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         parsed_entry = msgspec.convert(entry, _Entry)
     except msgspec.ValidationError as error:
         raise Refused(INVALID, f"the {KIND} entry of {name!r} is invalid: {error}") from error
-    owns_fields = level_of(step.store) >= OWNED_LEVEL
+    owns_fields = rules_of(step.store).entry_owns_jwt_and_meta
     if owns_fields and parsed_entry.jwt and "Sources" not in entry and entry_jwt.sources_of(step.store, name):
         raise Refused(
             INVALID,
             f"the {KIND} entry of {name!r} omits Sources: list them, or delete them all with Sources = []",
         )
-    written_keys, keeps_order = set(), level_of(step.store) > 0
+    keeps_order = rules_of(step.store).keeps_order_of_sources
+    written_keys = set()
     for number, source in enumerate(parsed_entry.sources):
         row = msgspec.structs.replace(
             _intention_of(step.store, name, parsed_entry, source),
@@ -112,7 +113,7 @@ def _intention_of(store: Store, name: str, entry: _Entry, source: _Source) -> In
         action=source.action,
         permissions=source.permissions or (),
         meta=entry.meta,
-        source_peer=source.peer if level_of(store) > 1 else "",
+        source_peer=source.peer if rules_of(store).allows_linked_clusters else "",
         ports=source.ports or msgspec.UNSET,
     )
     return with_jwt(intentions.resolve_intention(store, row, resolve=False), source.jwt or entry.jwt)
@@ -149,7 +150,7 @@ def delete(step: Step, name: str, cas_index: int | None) -> bool:
 
 def _new_id(step: Step, name: str, number: int) -> str:
     """Return an ID that is unique and the same on every replica, because it derives from the log index."""
-    entry = f"/{name}" if level_of(step.store) >= 8 else ""  # the entries of a batch share their index
+    entry = f"/{name}" if rules_of(step.store).separates_ids_in_batch else ""
     digest = hashlib.blake2b(f"{KIND}/{step.index}/{number}{entry}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest, version=4))
 

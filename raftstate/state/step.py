@@ -13,12 +13,9 @@ from msgspec.structs import replace
 
 from raftstate.model.values.equality import is_identical
 from raftstate.state.changes import WatchKey, folded
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.store import Store
 from raftstate.state.table import Table
-
-TYPED_EQUALITY_LEVEL = 2
-"""Below this feature level, a write that only changes 1 to true is skipped, as the older servers skip it."""
 
 
 class Step:
@@ -67,7 +64,7 @@ class Step:
         if old is None:
             return replace(row, create_index=self.index, modify_index=self.index)
         row = replace(row, create_index=old.create_index, modify_index=old.modify_index)  # type: ignore[attr-defined]
-        if row == old and (is_identical(row, old) or level_of(self.store) < TYPED_EQUALITY_LEVEL):
+        if row == old and (is_identical(row, old) or not rules_of(self.store).compares_types):
             return None
         return replace(row, modify_index=self.index)
 

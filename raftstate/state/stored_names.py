@@ -13,7 +13,7 @@ from raftstate.model.values.name_case import name_key
 from raftstate.state import commands as c
 from raftstate.state.changes import WatchKey
 from raftstate.state.command_nodes import nodes_in, with_nodes
-from raftstate.state.levels import AS_CONSUL_LEVEL, has_default, level_of
+from raftstate.state.levels import has_default, rules_of
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
 
@@ -23,7 +23,7 @@ NEW_DEFAULTS_KEY = ("config", "mesh", "mesh")
 
 def ignores_case(store: Store) -> bool:
     """Whether writes and configuration entries ignore the case of names."""
-    return has_default(store, NAMES_IGNORE_CASE) and level_of(store) >= AS_CONSUL_LEVEL
+    return has_default(store, NAMES_IGNORE_CASE) and rules_of(store).can_ignore_case
 
 
 def find_entry(

@@ -25,12 +25,12 @@ from raftstate.state.commands import (
     TxnService,
     describe_row,
 )
-from raftstate.state.levels import AS_CONSUL_LEVEL, TXN_OPERATIONS_MAX_AT_LEVEL_0, level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.step import Step, to_plain
 from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import undo
-from raftstate.state.txn_messages import text_at_level
+from raftstate.state.txn_messages import reported_text
 
 Results = list[dict[str, Any]]
 KEY_READS = frozenset({"get", "get-or-empty", "check-session", "check-unlocked", "check-index", "check-not-exists"})
@@ -41,10 +41,14 @@ class ConditionFailed(Exception):
     """An operation's condition does not hold."""
 
 
+OLDER_OPERATIONS_MAX = 64
+"""The limit without the rule ``allows_large_transactions``."""
+
+
 def txn(step: Step, command: Txn) -> dict[str, Any]:
     """Run the operations in order; when any fails, none takes effect and every failure is reported."""
-    level = level_of(step.store)
-    limit = TXN_OPERATIONS_MAX if level else TXN_OPERATIONS_MAX_AT_LEVEL_0
+    rules = rules_of(step.store)
+    limit = TXN_OPERATIONS_MAX if rules.allows_large_transactions else OLDER_OPERATIONS_MAX
     if len(command.ops) > limit:
         raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {limit}): split it")
     results: Results = []
@@ -53,7 +57,7 @@ def txn(step: Step, command: Txn) -> dict[str, Any]:
         try:
             results.extend(_run(step, op))
         except Refused as refused:
-            errors.append({"OpIndex": number, "What": text_at_level(refused, level)})
+            errors.append({"OpIndex": number, "What": reported_text(refused, rules)})
         except ConditionFailed as failed:
             errors.append({"OpIndex": number, "What": str(failed)})
     if errors:
@@ -189,7 +193,7 @@ def _run_row(
                 raise ConditionFailed(f"failed to set {what}, index is stale")
             put()
         case "delete" | "delete-cas":
-            is_stale = level_of(step.store) >= AS_CONSUL_LEVEL if row is None else row.modify_index != op.index
+            is_stale = rules_of(step.store).delete_cas_needs_row if row is None else row.modify_index != op.index
             if op.verb == "delete-cas" and is_stale:
                 raise ConditionFailed(f"failed to delete {what}, index is stale")
             if row is not None:

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from raftstate.model.level_rules import Rules
 from raftstate.state.refusal import INVALID, Refused
-
-REWORDED_AT_LEVEL = 2
 
 
 class Message(NamedTuple):
@@ -47,7 +46,7 @@ class InvalidField(Refused):
         self.legacy_text = message.legacy_text.format(**values)
 
 
-def text_at_level(error: Refused, level: int) -> str:
+def reported_text(error: Refused, rules: Rules) -> str:
     """Return the text that a transaction reports for a rejected operation."""
-    use_legacy = level < REWORDED_AT_LEVEL
+    use_legacy = not rules.rewords_transaction_errors
     return error.legacy_text if use_legacy and isinstance(error, InvalidField) else error.refusal.message

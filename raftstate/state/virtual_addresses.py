@@ -87,11 +87,11 @@ def track_services(step: Step, command: Any) -> None:
             affects_all = affects_all or key[1] in _GLOBAL_KINDS
             if key[1] in _SERVICE_KINDS:
                 names.add(key[2])
-            elif key == NEW_DEFAULTS_KEY and levels.level_of(step.store) >= levels.AS_CONSUL_LEVEL:
+            elif key == NEW_DEFAULTS_KEY and levels.rules_of(step.store).can_ignore_case:
                 affects_all = True  # entries may now apply to other spellings
     if affects_all:
         update_all(step)
-    elif names and levels.level_of(step.store) >= VirtualAddresses.since_level:
+    elif names and levels.rules_of(step.store).assigns_virtual_addresses:
         for name in sorted(names):
             _update(step, name)
 
@@ -99,7 +99,7 @@ def track_services(step: Step, command: Any) -> None:
 def update_all(step: Step) -> None:
     """Update the rows of all services, if every server knows the table."""
     store = step.store
-    if levels.level_of(store) < VirtualAddresses.since_level:
+    if not levels.rules_of(store).assigns_virtual_addresses:
         return
     names = {*store.services.by_name, *store.services.by_destination}
     names.update(row.name for row in store.of(VirtualAddresses).rows.values())
@@ -166,7 +166,7 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
         port=destination.port if destination else 0,
         dialed_directly=bool(spellings) and (is_direct or name in services.dialed_directly),
     )
-    if not had_sidecars or levels.level_of(store) < 3:
+    if not had_sidecars or not levels.rules_of(store).remembers_sidecar_addresses:
         return row
     registered_direct = name in services.dialed_directly
     addresses = _registered_addresses(services.with_virtual_address.get(row.key, {}).values())

@@ -18,7 +18,6 @@ from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
 from raftstate.state.machine import StateMachine
-from raftstate.state.txn_messages import REWORDED_AT_LEVEL
 from tests.support.nodes.released import DIGEST_FUNCTION, PREVIOUS, command, released
 from tests.support.state import commands as state_commands
 from tests.support.state.random_config import configuration_log
@@ -117,7 +116,7 @@ def test_reworded_errors_give_the_same_state() -> None:
         assert_same_states(release, [node, *map(c.RegisterService, invalid.values()), transaction], any_level=True)
 
     machine = StateMachine()
-    for index, one in enumerate((c.KVSet(KEY, str(REWORDED_AT_LEVEL).encode()), node, transaction), 1):
+    for index, one in enumerate((c.KVSet(KEY, b"2"), node, transaction), 1):
         applied = machine.apply(index, encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)))
     for text, error in zip(invalid, applied.value["Errors"], strict=True):
         assert text in error["What"]

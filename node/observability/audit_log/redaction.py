@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.level_rules import rules_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.values.private_keys import redacted
 
@@ -54,8 +55,6 @@ PUBLIC_OBJECTS = frozenset(
     """.split()  # noqa: SIM905
 )
 """The fields whose numbers, and whose fields in `PUBLIC_TEXTS`, are shown."""
-DETAILED_LEVEL = 4
-"""Below this feature level, writes are recorded as release 0.5.0 records them."""
 DETAILED_TEXTS = PUBLIC_TEXTS | frozenset(
     """
     Accept CallerAddress ClockSkewLeeway DestinationPortName DestinationType DiscoveryType DrainTimeout ECDHCurves
@@ -103,7 +102,7 @@ class Redactor:
     """Renders values with one hash key. Without a key, hidden values all look the same."""
 
     def __init__(self, key: bytes, level: int = LEVEL) -> None:
-        self.is_detailed = level >= DETAILED_LEVEL
+        self.is_detailed = rules_at(level).audits_details
         self._texts = DETAILED_TEXTS if self.is_detailed else PUBLIC_TEXTS
         self._objects = DETAILED_OBJECTS if self.is_detailed else PUBLIC_OBJECTS
         self._key = key

@@ -23,9 +23,9 @@ from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.model.values import operations
 from raftstate.state import commands as c
 from raftstate.state.entry_fields import former_entries, meta_of
-from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwts
+from raftstate.state.entry_jwt import EntryJwts
 from raftstate.state.envelope import Envelope
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.ordered_rows import Block
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
@@ -203,7 +203,7 @@ def _intention(store: Store, old: Any, new: Any) -> RowChange:
 
 def _entry_fields(store: Store) -> Iterator[RowChange]:
     """Yield the changes of ``service-intentions`` entries' own fields, whether or not their rows show them."""
-    has_meta = level_of(store) >= OWNED_LEVEL
+    has_meta = rules_of(store).entry_owns_jwt_and_meta
     for service, former in former_entries(store).items():
         row = store.of(EntryJwts).rows.get(service)
         before = entry_row(service, former.row.jwt if former.row else None, former.meta if has_meta else {})

@@ -21,11 +21,11 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state.acl import policy_of
 from raftstate.state.canaries import Canaries
 from raftstate.state.entry_fields import meta_of
-from raftstate.state.entry_jwt import OWNED_LEVEL, EntryJwts, sources_of, stored_jwt
+from raftstate.state.entry_jwt import EntryJwts, sources_of, stored_jwt
 from raftstate.state.global_objects import LOCAL_KINDS
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.levels import KEY as LEVEL_KEY
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.prepared_queries import PreparedQueries
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.setting_tables import ConfigEntry
@@ -162,7 +162,7 @@ def _current_entry(store: Store, service: str, trace: Trace, target: Any) -> Any
 
 
 def _is_before_owned_level(store: Store, trace: Trace) -> bool:
-    return level_of(store) < OWNED_LEVEL or trace.first[0] < store.kv.rows[LEVEL_KEY].modify_index
+    return not rules_of(store).entry_owns_jwt_and_meta or trace.first[0] < store.kv.rows[LEVEL_KEY].modify_index
 
 
 def _kept_jwt(store: Store, item: Reversal) -> JwtRequirement | None:

@@ -46,8 +46,8 @@ from raftstate.errors import RaftError
 from raftstate.model.levels import LEVEL, OLDEST_LEVEL, RequiredLevel
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, KVCas, KVDelete, RecordHost
-from raftstate.state.hosts import RECORDED_LEVEL, Hosts, unrecorded_hosts
-from raftstate.state.levels import HOLD_KEY, KEY, level_of, remaining_hold_s, required_level
+from raftstate.state.hosts import Hosts, unrecorded_hosts
+from raftstate.state.levels import HOLD_KEY, KEY, level_of, remaining_hold_s, required_level, rules_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.server")
@@ -244,7 +244,7 @@ class FeatureLevel:
         return responses
 
     async def _raise_to(self, level: int) -> None:
-        if Hosts.since_level <= self.current < RECORDED_LEVEL <= level:
+        if not rules_of(self._store).records_every_host and self.current >= Hosts.since_level:
             for id, node in unrecorded_hosts(self._store).items():
                 await self._write(RecordHost(id, node, is_server=True))
         while level > self.current:  # a concurrent call may raise it only part of the way

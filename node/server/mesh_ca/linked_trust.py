@@ -32,13 +32,12 @@ from node.tasks import Tasks, wait_for_event
 from proxy.identity.ca_progress import RENEWAL_GRACE_S
 from proxy.net.jobs import record_success, rounds
 from raftstate.errors import RaftError
-from raftstate.model.rows.linked_trust import WORKING_LEVEL, LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
 from raftstate.model.values.clusters import describe_cluster, peer_of
 from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state.certificate_authority import ROOTS_MAX
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
-from raftstate.state.levels import level_of
 from raftstate.state.linked_trust import (
     LINK_KEYS,
     LinkedCluster,
@@ -158,7 +157,7 @@ class TrustFollower:
         """The duration is negative without a leader. A new link need not wait, because it has had no callers."""
         old = self._store.of(LinkedTrusts).rows.get(cluster)
         needed_s = 0.0 if old is None or old.is_working else RENEWAL_GRACE_S
-        return has_leader_for_s >= needed_s and level_of(self._store) >= WORKING_LEVEL
+        return has_leader_for_s >= needed_s
 
     def _working_row(self, cluster: str, link: LinkedCluster) -> LinkedTrust | None:
         row = self._store.of(LinkedTrusts).rows.get(cluster)

@@ -16,7 +16,6 @@ from raftstate.entries.jwt import denial_problems
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema
 from raftstate.entries.unsupported import NO_SAMENESS_GROUPS
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.rows.intention import DENY, HTTPMatch
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.ports import port_names_problem
@@ -85,10 +84,6 @@ class IntentionsEntry(Entry, frozen=True):
     sources: tuple[SourceSchema, ...] | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     hash: int = 0
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that ``JWT`` without sources requires."""
-        return RequiredLevel(10, "JWT without Sources") if self.jwt is not None and not self.sources else NO_LEVEL
 
     def input_problems(self) -> Problems:
         if not self.sources and self.jwt is None:

@@ -12,7 +12,6 @@ from raftstate.entries.http_validation import TOKEN
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.entries.unsupported import NO_LOCALITY, NO_SAMENESS_GROUPS
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import POLICIES
 from raftstate.model.values.clusters import cluster_name_problem, cluster_of, qualified_name
 from raftstate.model.values.filter import BadFilter, compile_filter
@@ -167,12 +166,6 @@ class ResolverEntry(Entry, frozen=True):
     prioritize_by_locality: dict[str, Any] | None = None
 
     unsupported_fields = {"PrioritizeByLocality": (NO_LOCALITY, ("failover", "none"))}
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that a redirect beside subsets requires."""
-        if self.redirect is not None and (self.default_subset or (self.subsets and self.redirect.service)):
-            return RequiredLevel(10, "Redirect beside Subsets")
-        return NO_LEVEL
 
     def problems(self) -> Problems:
         subsets = self.subsets or {}

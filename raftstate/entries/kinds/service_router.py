@@ -9,9 +9,7 @@ from raftstate.entries.http_validation import (
 )
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
-from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.proxy.plan import HeaderChange, Match
-from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.wire import Wire
 
 
@@ -49,12 +47,6 @@ class Destination(NamespacedSchema, frozen=True):
 
     allows_negative_durations = True
     """A negative timeout turns it off, whereas 0 inherits it. Source: Consul's reference of ``service-router``."""
-
-    def needed_level(self) -> RequiredLevel:
-        """Return the feature level that a negative timeout requires."""
-        if parse_duration_s(self.request_timeout) < 0 or parse_duration_s(self.idle_timeout) < 0:
-            return RequiredLevel(10, "a negative timeout")
-        return NO_LEVEL
 
     def problems(self) -> Problems:
         yield from rewrite_path_problems(self.prefix_rewrite, "PrefixRewrite")

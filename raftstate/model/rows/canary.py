@@ -21,7 +21,6 @@ PAUSED: Final = "paused"
 PROMOTED: Final = "promoted"
 ROLLED_BACK: Final = "rolled-back"
 
-THRESHOLDS_LEVEL: Final = 6
 
 PauseCause = Literal["", "operator", "edit", "outage"]
 BY_OPERATOR: Final = "operator"
@@ -68,9 +67,9 @@ class Schedule(Wire, frozen=True):
     sticky: dict[str, str | bool] = {}
     """``Sticky`` of the splitter."""
     thresholds: Thresholds | UnsetType = UNSET
-    """Unset if the rollout was started below `THRESHOLDS_LEVEL`."""
+    """Unset if the rollout was started below level 6."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"thresholds": THRESHOLDS_LEVEL}
+    field_levels: ClassVar[Mapping[str, int]] = {"thresholds": 6}
 
 
 class Sample(Wire, frozen=True):
@@ -126,7 +125,7 @@ class Progress(Wire, frozen=True):
     """Why the step has not passed yet."""
     warm_up: WarmUp | UnsetType = UNSET
 
-    field_levels: ClassVar[Mapping[str, int]] = {"warm_up": THRESHOLDS_LEVEL}
+    field_levels: ClassVar[Mapping[str, int]] = {"warm_up": 6}
 
     @property
     def recent_total(self) -> Sample:

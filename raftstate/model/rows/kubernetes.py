@@ -9,7 +9,6 @@ from raftstate.model.rows.catalog import InstanceHealth
 from raftstate.model.values.pod_identity import mesh_name, parse_account
 from raftstate.model.wire import Row, Wire
 
-ROUTING_LEVEL = 4
 Scope = tuple[str, str]
 """A cluster and one of its namespaces."""
 

@@ -8,8 +8,6 @@ from typing import ClassVar
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.wire import Row, Wire
 
-WORKING_LEVEL = 10
-
 
 class MeshTrust(Wire, frozen=True):
     """What a cluster publishes to the clusters that it is linked to."""
@@ -27,7 +25,7 @@ class MeshTrust(Wire, frozen=True):
 class LinkedTrust(Row, frozen=True):
     """The stored `MeshTrust` of a linked cluster. Its roots and revocations apply only to its own identities."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"is_working": WORKING_LEVEL}
+    field_levels: ClassVar[Mapping[str, int]] = {"is_working": 10}
     cluster: str
     trust_domain: str
     datacenter: str

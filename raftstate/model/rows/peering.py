@@ -21,7 +21,6 @@ PEERINGS_MAX = 256
 OLDER_RELEASE = "older-release"
 """Stands for the ID of a cluster that has servers which send none."""
 INCARNATIONS_MAX = 16
-INCARNATIONS_LEVEL = 3
 NODE_CA_CHARS_MAX = 16 * 1024
 META_PAIRS_MAX, META_KEY_CHARS_MAX, META_VALUE_CHARS_MAX = 64, 128, 512
 
@@ -71,7 +70,7 @@ class Peering(Row, frozen=True):
     copies: tuple[str, ...] = ()
     """The IDs of restored clusters that have been alive beside the peer. They are not followed."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"incarnations": INCARNATIONS_LEVEL, "copies": INCARNATIONS_LEVEL}
+    field_levels: ClassVar[Mapping[str, int]] = {"incarnations": 3, "copies": 3}
 
     @property
     def is_established(self) -> bool:

@@ -9,10 +9,9 @@ TAGS_MAX = 4096
 """Each tag is indexed while a registration is applied."""
 TAGS_BYTES_MAX = 256 * 1024
 """The size of all tags of an instance. It covers whatever the older limits allowed."""
-RELAXED_LEVEL = 5
-"""Below this level, every service needs a mesh name, and tags have the lower limits that follow."""
 OLDER_TAGS_MAX = 256
 OLDER_TAG_CHARS_MAX = 255
+"""The limits without the rule ``relaxes_names_and_tags``."""
 _MESH_NAME = re.compile("[^:/]*")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from raftstate.model.rows.kubernetes import (
-    ROUTING_LEVEL,
     KubernetesCluster,
     KubernetesService,
     PodSummary,
@@ -13,7 +12,7 @@ from raftstate.model.values.pods import auth_method_of
 from raftstate.state.auth_methods import METHODS, AuthMethods
 from raftstate.state.kubernetes.selection import Selection
 from raftstate.state.kubernetes.tables import ANY_CHANGE, BY_NODE, KubernetesPods
-from raftstate.state.levels import level_of
+from raftstate.state.levels import rules_of
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
@@ -21,7 +20,7 @@ from raftstate.state.table import in_order
 
 def clusters(store: Store) -> ReadResult:
     """The clusters that are set up; none until every server can store their Services."""
-    methods = in_order(store.of(AuthMethods).rows) if level_of(store) >= ROUTING_LEVEL else []
+    methods = in_order(store.of(AuthMethods).rows) if rules_of(store).routes_kubernetes_services else []
     rows = []
     for method in methods:
         name = method.config.node_prefix.removesuffix("-")

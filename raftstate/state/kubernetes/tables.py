@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 
 from raftstate.model.proxy.transparent import extra_address_problem
-from raftstate.model.rows.kubernetes import ROUTING_LEVEL, KubernetesPod, KubernetesService, Scope
+from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, Scope
 from raftstate.model.rows.ports import PORTS_MAX, port_name_problem
 from raftstate.model.values.pod_identity import parse_account
 from raftstate.model.values.pods import SYNC_PREFIX
@@ -35,7 +35,7 @@ class KubernetesServices(Table[ServiceKey, KubernetesService]):
     name = "kubernetes-services"
     row_type = KubernetesService
     keyed_by = "cluster namespace name"
-    since_level = ROUTING_LEVEL
+    since_level = 4
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -71,7 +71,7 @@ class KubernetesPods(Table[InstanceKey, KubernetesPod]):
     name = "kubernetes-pods"
     row_type = KubernetesPod
     keyed_by = "node id"
-    since_level = ROUTING_LEVEL
+    since_level = 4
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)

@@ -62,7 +62,7 @@ def logs_at(level: int) -> Iterator[tuple[str, list[Step]]]:
         yield case.__name__.strip("_"), _encoded([*raised, *case()])
     for saved in {min(level, 3), level}:
         yield f"hosts-of-{saved}", _encoded([*_raise_to(saved), *_host_tokens(), SAVE, *raised, *_expulsion()])
-    if level in (c.ExpireRequests.since_level - 1, c.ExpireRequests.since_level):
+    if level in (6, 7):  # without and with the rule expires_requests_by_command
         yield "old-requests", _encoded([*raised, *[c.KVDelete("absent")] * 5200])
 
 

@@ -163,18 +163,3 @@ class Routes(Wire, frozen=True):
 def test_a_nested_struct_that_only_computes_its_level_is_asked() -> None:
     assert level_required_by_value(Routes((Timeout(1), None))) == NO_LEVEL
     assert level_required_by_value(Routes((Timeout(1), Timeout(-1)))) == RequiredLevel(3, "a negative timeout")
-
-
-@pytest.mark.parametrize(
-    ("kind", "entry", "level"),
-    [
-        ("service-router", {"Routes": [{"Destination": {"RequestTimeout": "-1s"}}]}, 10),
-        ("service-router", {"Routes": [{"Destination": {"IdleTimeout": -1}}]}, 10),
-        ("service-router", {"Routes": [{"Destination": {"RequestTimeout": "1s"}}]}, 0),
-        ("service-resolver", {"Redirect": {"Service": "b"}, "Subsets": {"v1": {}}}, 10),
-        ("service-resolver", {"Redirect": {"ServiceSubset": "v1"}, "Subsets": {"v1": {}}, "DefaultSubset": "v1"}, 10),
-        ("service-resolver", {"Redirect": {"ServiceSubset": "v1"}, "Subsets": {"v1": {}}}, 0),
-    ],
-)
-def test_negative_timeouts_and_redirects_beside_subsets_need_level_10(kind: str, entry: dict, level: int) -> None:
-    assert required_level(c.SetConfigEntry(kind, "a", entry)).level == level

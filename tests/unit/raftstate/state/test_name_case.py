@@ -13,10 +13,10 @@ from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
-from raftstate.state.levels import AS_CONSUL_LEVEL
 from raftstate.state.virtual_addresses import VirtualAddresses
 from tests.support.state.log import Log
 
+AS_CONSUL_LEVEL = 8
 LEVELS = pytest.mark.parametrize("level", [AS_CONSUL_LEVEL - 1, AS_CONSUL_LEVEL])
 
 

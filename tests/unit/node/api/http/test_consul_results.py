@@ -10,9 +10,10 @@ from typing import Any
 
 from cli.main import main
 from raftstate.entries.lint import ClusterView, warnings_about
+from raftstate.model.levels import LEVEL
 from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
-from raftstate.state.levels import AS_CONSUL_LEVEL, KEY
+from raftstate.state.levels import KEY
 from tests.support.api.acl import ask, guarded, token_with
 from tests.support.api.http_api import Node, serving
 from tests.support.promises import eventually
@@ -25,7 +26,7 @@ def instance(node: str, service: str, *statuses: str) -> dict[str, Any]:
 
 
 async def opt_in(node: Node, default: NewDefault) -> None:
-    await node.backend.apply(c.KVSet(KEY, b"%d" % AS_CONSUL_LEVEL))
+    await node.backend.apply(c.KVSet(KEY, b"%d" % LEVEL))
     await put(node, "/v1/config", {"Kind": "mesh", "NewDefaults": {default.name: True}})
     await eventually(lambda: node.agent.has_default(default))
 

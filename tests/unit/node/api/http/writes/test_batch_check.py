@@ -76,7 +76,7 @@ async def test_the_state_machine_checks_every_kind_of_change(node: Node, change:
 
 
 async def test_a_check_finds_an_entry_in_another_case_as_the_write_does(node: Node) -> None:
-    await node.backend.apply(c.KVSet(levels.KEY, b"%d" % levels.AS_CONSUL_LEVEL))
+    await node.backend.apply(c.KVSet(levels.KEY, b"%d" % levels.LEVEL))
     changes: list[dict[str, Any]] = [{"ConfigEntry": HTTP | {"Name": "API"}}, {"ConfigEntry": ENTRY}]
     assert (await both(node, changes))[0] == 400
     await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"names-ignore-case": True}})
