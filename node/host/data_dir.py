@@ -11,7 +11,7 @@ from pathlib import Path
 from node.errors import NodeError
 from node.host.directory import StateDirectory
 from node.host.directory_lock import try_lock
-from node.host.files import write_private
+from node.host.files import remove_unfinished, write_private
 
 log = logging.getLogger("lictor.node")
 
@@ -65,6 +65,8 @@ class DataDir:
             raise DataDirBusy(
                 f"another process{self._holder()} uses data directory {self.path}: stop it first, or choose another"
             )
+        for directory, _, _ in self.path.walk():
+            remove_unfinished(directory)
         try:
             self.pid_file.write_text(f"{os.getpid()}\n")
         except OSError as error:
