@@ -142,6 +142,8 @@ class GetCallEvidence(OperatorRpc[Any], frozen=True):
     own: bool = False
     after: Cursor | None = None
     """With ``own``: the remembered calls that the calling server has."""
+    sources: tuple[str, ...] | None = None
+    """Only the pairs of these callers are needed. Release 0.14.0 returns the others too."""
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:

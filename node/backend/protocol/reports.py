@@ -334,6 +334,10 @@ class GetObservedCalls(OperatorRpc[Any], frozen=True):
     """Return all recorded calls, with method and path where known."""
 
     spec = Spec("mesh.seen", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE)
+    after: tuple[str, str] | None = None
+    """Return one page, which begins after this source and destination. Unless it is the last, it has ``More``."""
+    unfolded: bool = False
+    """Do not fold the positions that only look variable."""
 
 
 class GetTokenUsers(OperatorRpc[Any], frozen=True):

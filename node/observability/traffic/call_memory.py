@@ -6,7 +6,7 @@ and servers can exchange their records in any order.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import takewhile
 
 from msgspec.structs import replace
@@ -22,8 +22,9 @@ from node.backend.protocol.call_rpcs import (
     group_of,
 )
 from node.backend.protocol.reports import AgentTraffic, PairTraffic
-from node.observability.traffic.ledger import KEEP_S, combined_requests, requests_until
+from node.observability.traffic.ledger import KEEP_S, combined_requests, requests_until, without_details
 from node.observability.traffic.uncounted import ENVOY
+from raftstate.model.proxy.request_table import cleaned_requests
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
 
 PAIRS_MAX = 100_000
@@ -51,6 +52,8 @@ class CallMemory:
         """The version at which each pair has last changed, in that order."""
         self._version = 0
         self._requests = 0
+        self._by_size: dict[int, dict[Key, None]] = {}
+        """The pairs, by their number of requests."""
         self.coverage = Coverage(now)
         self.has_news = False
         """Whether a pair or a request is new, and not just more recent. Saving clears it."""
@@ -73,7 +76,7 @@ class CallMemory:
         for pair in pairs:
             if pair.last < now - KEEP_S or max(len(pair.source), len(pair.destination)) > NAME_CHARS_MAX:
                 continue
-            pair = self._without_surplus_host(pair)
+            pair = cleaned_pair(self._without_surplus_host(pair))
             key = pair.source, pair.destination
             old = self._by_destination.get(group_of(pair.destination), {}).get(key)
             if old is None and len(self._versions) >= PAIRS_MAX:
@@ -84,12 +87,27 @@ class CallMemory:
                 continue
             is_news = old is None or outline_of(new) != outline_of(old)
             self.has_news |= is_news
-            self._requests += len(new.requests) - (len(old.requests) if old else 0)
-            self._by_destination.setdefault(group_of(pair.destination), {})[key] = new
+            self._put(key, new)
             if is_own or is_news:
                 self._version += 1
                 self._versions.pop(key, None)
                 self._versions[key] = self._version
+
+    def _put(self, key: Key, pair: RememberedPair | None) -> None:
+        """Store a pair, or remove it."""
+        group = self._by_destination.setdefault(group_of(key[1]), {})
+        if (old := group.get(key)) is not None:
+            size = len(old.requests)
+            self._requests -= size
+            del self._by_size[size][key]
+            if not self._by_size[size]:
+                del self._by_size[size]
+        if pair is None:
+            del group[key], self._versions[key]
+        else:
+            group[key] = pair
+            self._requests += len(pair.requests)
+            self._by_size.setdefault(len(pair.requests), {})[key] = None
 
     def _without_surplus_host(self, pair: RememberedPair) -> RememberedPair:
         if not pair.destination.startswith(EGRESS) or (pair.source, pair.destination) in self._versions:
@@ -100,10 +118,19 @@ class CallMemory:
     def _within_limit(self, pair: RememberedPair, old: RememberedPair | None) -> RememberedPair:
         known = old.requests if old else ()
         growth = len(pair.requests) - len(known)
+        if growth > 0 and self._requests + growth > REQUESTS_MAX:
+            self._forget_largest_table(2 * len(pair.requests))
         if growth <= 0 or self._requests + growth <= REQUESTS_MAX:
             return pair
         recorded = [item for item in known if item.method]
         return replace(pair, requests=(*recorded, ObservedRequest(*UNRECORDED, pair.last_call)))
+
+    def _forget_largest_table(self, size_min: int) -> None:
+        """Make room at the cost of a much larger pair. Pairs of a similar size would only take turns."""
+        if (size := max(self._by_size, default=0)) >= size_min:
+            key = next(reversed(self._by_size[size]))
+            pair = self._by_destination[group_of(key[1])][key]
+            self._put(key, replace(pair, requests=without_details(pair.requests)))
 
     def merge(self, other: RememberedCalls, now: float) -> None:
         """Add a saved record, or a part of another server's."""
@@ -118,11 +145,10 @@ class CallMemory:
         for name, pairs in list(self._by_destination.items()):
             for key, pair in list(pairs.items()):
                 recent = () if pair.last < oldest else _requests_since(pair, oldest)
-                self._requests -= len(pair.requests) - len(recent)
                 if pair.last < oldest:
-                    del pairs[key], self._versions[key]
+                    self._put(key, None)
                 elif len(recent) < len(pair.requests):
-                    pairs[key] = replace(pair, requests=recent)
+                    self._put(key, replace(pair, requests=recent))
             if not pairs:
                 del self._by_destination[name]
         if self.coverage.since < oldest:
@@ -158,6 +184,12 @@ class CallMemory:
 
 def _requests_since(pair: RememberedPair, oldest: float) -> tuple[ObservedRequest, ...]:
     return tuple(item for item in pair.requests if max(item.last, item.until) >= oldest)
+
+
+def cleaned_pair(pair: RememberedPair) -> RememberedPair:
+    """Return a pair without secrets in its paths."""
+    requests = cleaned_requests(pair.requests)
+    return pair if requests is pair.requests else replace(pair, requests=requests)
 
 
 def merged_pair(first: RememberedPair, second: RememberedPair) -> RememberedPair:
@@ -201,12 +233,15 @@ def pairs_in(
     *,
     with_paths: bool = True,
     valid_until: float = 0.0,
+    sources: Container[str] | None = None,
 ) -> Iterator[RememberedPair]:
     """Yield the calls in a report that arrived ``at`` a Unix time. A connection that is open counts as a call.
 
     Its requests in flight last until then, or until the report is no longer valid.
     """
     for pair in report.pairs:
+        if sources is not None and pair.source not in sources:
+            continue
         if destinations is None or group_of(pair.destination) in destinations:
             yield RememberedPair(
                 pair.source,

@@ -276,26 +276,52 @@ class Ledger:
         for key in [key for key, pair in self._pairs.items() if pair.last < at - KEEP_S]:
             if not any(part.counts.active for part in live.get(key, ())):
                 del self._pairs[key]
-        self._fit_requests()
+        self._fold_largest_tables()
+        omitted = self._largest_tables()
         rows = []
-        request_budget = REQUESTS_MAX
         for key, pair in self._pairs.items():
-            requests = pair.requests
-            if len(requests) > max(request_budget, 1):
-                requests = (ObservedRequest(*UNRECORDED, max(request.last for request in requests)),)
-            request_budget -= len(requests)
+            requests = without_details(pair.requests) if key in omitted else pair.requests
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.recent.total(self._now)))
         return tuple(rows)
 
-    def _fit_requests(self) -> None:
-        """If a report cannot hold all requests, fold those of the pairs that have the most."""
+    def _fold_largest_tables(self) -> None:
+        """If a report cannot hold all requests, fold those of the pairs that have more than their share."""
         excess = sum(len(pair.requests) for pair in self._pairs.values()) - REQUESTS_MAX
-        for pair in sorted(self._pairs.values(), key=lambda item: -len(item.requests)) if excess > 0 else ():
-            if excess > 0 and len(pair.requests) != pair.summarized_rows:
+        if excess <= 0:
+            return
+        share = _fair_share([len(pair.requests) for pair in self._pairs.values()], REQUESTS_MAX)
+        for pair in sorted(self._pairs.values(), key=lambda item: -len(item.requests)):
+            if excess > 0 and share < len(pair.requests) != pair.summarized_rows:
                 summary = summarize_requests([pair.requests])
                 excess -= len(pair.requests) - len(summary)
                 pair.requests = summary
                 pair.summarized_rows = len(summary)
+
+    def _largest_tables(self) -> set[tuple[str, str]]:
+        """Return the pairs whose requests do not fit into a report. Among equals, those are the newest."""
+        excess = sum(len(pair.requests) for pair in self._pairs.values()) - REQUESTS_MAX
+        keys = sorted(self._pairs, key=lambda key: len(self._pairs[key].requests)) if excess > 0 else []
+        largest = set()
+        while excess > 0:
+            key = keys.pop()
+            largest.add(key)
+            excess -= len(self._pairs[key].requests) - 1
+        return largest
+
+
+def _fair_share(sizes: list[int], total: int) -> int:
+    """Return the size to which the larger tables must be cut, so that all fit into ``total``."""
+    for position, size in enumerate(sorted(sizes)):
+        if size > (share := total // (len(sizes) - position)):
+            return share
+        total -= size
+    return max(sizes)
+
+
+def without_details(requests: Sequence[ObservedRequest]) -> tuple[ObservedRequest, ...]:
+    """Return the single row which says that these requests are unknown."""
+    last = max(item.last for item in requests)
+    return (ObservedRequest(*UNRECORDED, last, until=max(item.until for item in requests)),)
 
 
 def _lacks_requests(counts: CallerCounts) -> bool:

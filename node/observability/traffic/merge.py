@@ -15,7 +15,7 @@ from node.observability.traffic.ledger import combined_requests, requests_until
 from node.observability.traffic.pairs import Time, current_rate
 from node.observability.traffic.snapshot import Ejection, ExternalService, ProxyState
 from raftstate.model.proxy.external import ExternalState
-from raftstate.model.proxy.request_table import summarize_requests
+from raftstate.model.proxy.request_table import cleaned_requests, summarize_requests
 from raftstate.model.proxy.route_traffic import histogram_sum
 from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merged_egress
@@ -146,32 +146,37 @@ def seen_of(
     remembered: Iterable[RememberedPair] = (),
     known_since: Callable[[str], float] | None = None,
     now: float = 0.0,
+    *,
+    after: tuple[str, str] | None = None,
+    unfolded: bool = False,
 ) -> dict[str, Any]:
     """Return the body of ``/v1/mesh/seen``: the calls in the agents' reports, and those that the servers remember.
 
     Calls to other clusters are omitted, because the intentions of those clusters apply to them. ``known_since``
-    returns when the remembered calls to a node begin. Requests in flight last until ``now``.
+    returns when the remembered calls to a node begin. Requests in flight last until ``now``. ``Pairs`` is an
+    iterator, so that the caller can pause or stop. It begins ``after`` a source and a destination.
     """
     local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
-    pairs: dict[tuple[str, str], list[PairTraffic]] = {}
+    reported: dict[tuple[str, str], list[PairTraffic]] = {}
     since = {}
     uncounted: set[str] = set()
     for node, report in reports:
         since[node] = time_text(known_since(node) if known_since else report.since)
         uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
-            row = msgspec.structs.replace(pair, requests=requests_until(pair, now))
-            pairs.setdefault((pair.source, pair.destination), []).append(row)
+            reported.setdefault((pair.source, pair.destination), []).append(pair)
     egress = []
+    saved = {}
     for old in remembered:
         if old.destination.startswith(EGRESS):
             egress.append(old)
         elif old.source != ENVOY_CALLER:
-            rows = pairs.setdefault((old.source, old.destination), [])
-            rows.append(from_fields_of(PairTraffic, old, calls=max(0, old.calls - sum(row.calls for row in rows))))
-    is_local = (key for key in sorted(pairs) if key[1] in local or not split_qualified_name(key[1])[1])
+            saved[old.source, old.destination] = old
+    keys = sorted(key for key in {*reported, *saved} if after is None or key > after)
+    is_local = (key for key in keys if key[1] in local or not split_qualified_name(key[1])[1])
+    rows = (_rows_of(reported.get(key, ()), saved.get(key), now) for key in is_local)
     return {
-        "Pairs": [_seen(pairs[key]) for key in is_local],
+        "Pairs": (_seen(item, unfolded=unfolded) for item in rows),
         "Since": since,
         "Silent": sorted(silent),
         "Uncounted": sorted(uncounted),
@@ -179,8 +184,16 @@ def seen_of(
     }
 
 
-def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
+def _rows_of(reported: Iterable[PairTraffic], old: RememberedPair | None, now: float) -> list[PairTraffic]:
+    rows = [msgspec.structs.replace(pair, requests=requests_until(pair, now)) for pair in reported]
+    if old is not None:
+        rows.append(from_fields_of(PairTraffic, old, calls=max(0, old.calls - sum(row.calls for row in rows))))
+    return rows
+
+
+def _seen(rows: Sequence[PairTraffic], *, unfolded: bool) -> dict[str, Any]:
     last_called_row = max(rows, key=lambda row: row.last_call)
+    requests = combined_requests(rows)
     return {
         "Source": last_called_row.source,
         "Destination": last_called_row.destination,
@@ -192,7 +205,7 @@ def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "LastCall": time_text(last_called_row.last_call),
         "LastRefusal": time_text(max(row.last_refusal for row in rows)),
         "LastAudited": time_text(max(row.last_audited for row in rows)),
-        "Requests": seen_requests(summarize_requests([combined_requests(rows)])),
+        "Requests": seen_requests(cleaned_requests(requests) if unfolded else summarize_requests([requests])),
     }
 
 
@@ -211,13 +224,15 @@ def seen_pair(pair: RememberedPair, *, is_open: bool) -> dict[str, Any]:
     }
 
 
-def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, str]]:
+def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, Any]]:
     """Return requests in the form of ``/v1/mesh/seen``."""
     rows = []
     for item in sorted(requests, key=lambda item: (item.pattern or item.path, item.method)):
-        row = {"Method": item.method, "Path": item.path, "LastSeen": time_text(item.last)}
+        row: dict[str, Any] = {"Method": item.method, "Path": item.path, "LastSeen": time_text(item.last)}
         if item.until > item.last:
             row["LastInFlight"] = time_text(item.until)
+        if item.once:
+            row["Once"] = True
         rows.append(row | {"Pattern": item.pattern} if item.pattern else row)
     return rows
 

@@ -58,9 +58,13 @@ class _Branch(NamedTuple):
     head: str
     tail: str
     """The literal text at either end."""
+    segments: tuple[str | None, ...]
+    """The text of each segment, or None if it varies. They end before a step that may or may not be a slash."""
+    has_all_segments: bool
 
 
 _ANYTHING = _Step(_ASCII | {_NOT_ASCII}, is_optional=True, repeats=True)
+_SLASH = _Step(frozenset("/"))
 
 
 @lru_cache(maxsize=1 << 16)
@@ -83,9 +87,19 @@ def _overlap(paths: _Branch, rule: _Branch) -> Overlap:
     heads_agree = paths.head.startswith(rule.head) or rule.head.startswith(paths.head)
     if not heads_agree or not (paths.tail.endswith(rule.tail) or rule.tail.endswith(paths.tail)):
         return Overlap.NONE
+    if _segments_differ(paths, rule):
+        return Overlap.NONE
     shared = min(len(paths.head), len(rule.head))
     result = _compare(paths.steps[shared:], rule.steps[shared:])
     return Overlap.SOME if result is Overlap.ALL and not rule.is_exact else result
+
+
+def _segments_differ(first: _Branch, second: _Branch) -> bool:
+    """A quick test that tells most routes of an API apart."""
+    if first.has_all_segments and second.has_all_segments and len(first.segments) != len(second.segments):
+        return True
+    pairs = zip(first.segments, second.segments, strict=False)
+    return any(one != other and one is not None and other is not None for one, other in pairs)
 
 
 def _compare(paths: tuple[_Step, ...], rule: tuple[_Step, ...]) -> Overlap:
@@ -133,7 +147,7 @@ def _reachable(rule: tuple[_Step, ...], positions: set[int]) -> frozenset[int]:
 @lru_cache(maxsize=4096)
 def _branches(regex: str) -> tuple[_Branch, ...]:
     if _HIDES_STRUCTURE.search(regex):
-        return (_Branch((_ANYTHING,), False, "", ""),)
+        return (_Branch((_ANYTHING,), False, "", "", (), False),)
     alternatives = []
     start = 0
     depth = 0
@@ -156,7 +170,22 @@ def _branch(regex: str) -> _Branch:
     is_exact = regex[at:] in ("", "$")
     if not is_exact:
         steps.append(_ANYTHING)
-    return _Branch(tuple(steps), is_exact, _literal(steps), _literal(steps[::-1])[::-1])
+    return _Branch(tuple(steps), is_exact, _literal(steps), _literal(steps[::-1])[::-1], *_segments(steps))
+
+
+def _segments(steps: list[_Step]) -> tuple[tuple[str | None, ...], bool]:
+    groups: list[list[_Step]] = [[]]
+    is_complete = True
+    for step in steps:
+        if step == _SLASH:
+            groups.append([])
+        elif "/" in step.chars:
+            groups.pop()
+            is_complete = False
+            break
+        else:
+            groups[-1].append(step)
+    return tuple(text if len(text := _literal(group)) == len(group) else None for group in groups), is_complete
 
 
 def _steps_of(atom: re.Match[str]) -> list[_Step] | None:

@@ -6,6 +6,7 @@ reduced to the conditions that this knowledge leaves open. The two remainders ar
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
@@ -21,6 +22,7 @@ from proxy.authz.permission import (
     decode_rule_path,
     matches_on_path,
 )
+from proxy.authz.request import plain_path_length
 from raftstate.model.proxy.normalization import RequestNormalization
 from raftstate.model.proxy.path_patterns import escaped, exact_regex, is_pattern
 from raftstate.model.rows.intention import ALLOW, DENY, HTTPMatch, Permission
@@ -28,6 +30,7 @@ from raftstate.model.rows.jwt import JwtRequirement
 
 EVERY_REQUEST = HTTPMatch()
 """Unlike ``PathPrefix = "/"``, it also matches ambiguous paths and tunnels. Users cannot write it."""
+_PARAMETERS = re.compile(r"(?:;|%3B)[^/]*")
 
 
 class Clause(NamedTuple):
@@ -63,13 +66,17 @@ def reduced(rule: Rule, method: str, path: str, normalization: RequestNormalizat
     request.normalization = normalization
     if not is_pattern(path) and request.ambiguity and is_by_path(rule):
         return ()
-    paths = exact_regex(path) if is_pattern(path) else ""
+    forms = _forms_of(path) if is_pattern(path) else ()
+    is_plain = not forms and not request.bare_path and not request.other_paths and request.path == path
     clauses = []
     for clause in rule:
+        exact = clause.http.path_exact
+        if is_plain and exact and exact != path and _is_plain(exact):
+            continue  # the usual case for a learned rule, which is much quicker to decide
         by_method = _method_overlap(clause, method)
         if by_method is Overlap.NONE:
             continue
-        by_path = _pattern_overlap(clause.http, paths) if paths else _path_overlap(clause, request)
+        by_path = _pattern_overlap(clause, forms) if forms else _path_overlap(clause, request)
         if by_path is Overlap.NONE:
             continue
         http = HTTPMatch(header=clause.http.header) if by_path is Overlap.ALL else clause.http
@@ -90,11 +97,30 @@ def _method_overlap(clause: Clause, method: str) -> Overlap:
     return Overlap.SOME if method == "HEAD" and "GET" in methods and clause.jwts else Overlap.NONE
 
 
-def _pattern_overlap(http: HTTPMatch, paths: str) -> Overlap:
+@lru_cache(maxsize=4096)
+def _is_plain(path: str) -> bool:
+    return plain_path_length(path) == len(path)
+
+
+def _forms_of(pattern: str) -> tuple[str, ...]:
+    """Return the regex of a pattern. If its segments have parameters, a second one omits them."""
+    bare = re.sub("//+", "/", _PARAMETERS.sub("", pattern))
+    return (exact_regex(pattern), exact_regex(bare)) if _PARAMETERS.search(pattern) else (exact_regex(pattern),)
+
+
+def _pattern_overlap(clause: Clause, forms: tuple[str, ...]) -> Overlap:
+    http = clause.http
     if not _has_path(http):
         return Overlap.ALL
-    regex = _regex_of(http.path_exact, http.path_prefix, http.path_regex)
-    return overlap(paths, regex) if regex else Overlap.SOME
+    if ";" in http.path_regex and "%" not in http.path_regex and not clause.jwts:
+        return overlap(forms[0], http.path_regex)
+    if not (regex := _regex_of(http.path_exact, http.path_prefix, http.path_regex)):
+        return Overlap.SOME
+    results = {overlap(form, regex) for form in forms}
+    if len(results) == 1:
+        return results.pop()
+    decisive = Overlap.NONE if clause.allows else Overlap.ALL  # an allow must match both forms, and a denial either
+    return decisive if decisive in results and not clause.jwts else Overlap.SOME
 
 
 def _path_overlap(clause: Clause, request: Request) -> Overlap:

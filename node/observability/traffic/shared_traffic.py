@@ -9,7 +9,10 @@ Seen = Mapping[str, Any]
 
 
 def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
-    """Return one body of ``/v1/mesh/seen``. The nodes of other datacenters are named ``NODE.DATACENTER``."""
+    """Return one body of ``/v1/mesh/seen``. The nodes of other datacenters are named ``NODE.DATACENTER``.
+
+    ``Pairs`` is an iterator, so that the caller can pause.
+    """
     pairs: dict[tuple[str, str], list[Seen]] = {}
     since: dict[str, str] = {}
     silent: list[str] = []
@@ -20,7 +23,7 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
         since |= {node + suffix: started for node, started in seen["Since"].items()}
         silent += (node + suffix for node in seen["Silent"])
         uncounted.update(seen.get("Uncounted", ()))
-    rows = [_combined_pair(rows) for _, rows in sorted(pairs.items())]
+    rows = (_combined_pair(rows) for _, rows in sorted(pairs.items()))
     egress = [row for seen in (own, *others.values()) for row in seen.get("Egress", ())]
     return {"Pairs": rows, "Since": since, "Silent": silent, "Uncounted": sorted(uncounted), "Egress": egress}
 
@@ -28,6 +31,7 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
 def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
     last_seen: dict[tuple[str, str, str], str] = {}
     in_flight: dict[tuple[str, str, str], str] = {}
+    once: dict[tuple[str, str, str], bool] = {}
     for row in rows:
         # Calls whose requests were not recorded must not be covered by another datacenter's paths.
         unrecorded = (
@@ -35,6 +39,7 @@ def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
         )
         for request in row["Requests"] or unrecorded:
             key = request["Path"], request.get("Pattern", ""), request["Method"]
+            once[key] = key not in once and request.get("Once", False)
             last_seen[key] = max(last_seen.get(key, ""), request["LastSeen"])
             if "LastInFlight" in request:
                 in_flight[key] = max(in_flight.get(key, ""), request["LastInFlight"])
@@ -46,6 +51,7 @@ def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
             {"Method": method, "Path": path, "LastSeen": at}
             | ({"Pattern": pattern} if pattern else {})
             | ({"LastInFlight": until} if (until := in_flight.get((path, pattern, method))) else {})
+            | ({"Once": True} if once[path, pattern, method] else {})
             for (path, pattern, method), at in sorted(last_seen.items())
         ],
     }

@@ -11,6 +11,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,6 +36,8 @@ NEWS_DELAY_S = 2.0
 """How soon a new pair or request is saved."""
 SAVED_ROWS_PER_S = 1000
 """A large record is saved less often."""
+MERGED_PAIRS_MAX = 16
+"""In one step of the event loop. Each may have 1,024 requests."""
 EXCHANGE_INTERVAL_S = 15.0
 REFRESH_INTERVAL_S = 600.0
 """How often the times of known calls are taken from the reports. Until then, readers use the reports themselves."""
@@ -118,15 +121,20 @@ class CallRecord:
         after: Cursor | None,
         *,
         with_paths: bool,
+        sources: frozenset[str] | None = None,
     ) -> ReportedCalls:
         """Return what this server knows about some services. ``current``: the recent reports, by node."""
         remembered = self.memory.pairs(destinations, after)
+        if sources is not None:
+            remembered = [pair for pair in remembered if pair.source in sources]
         pairs = remembered if with_paths else list(map(without_paths, remembered))
         reports = dict(current)
         for node in self._reports if with_paths else self._unadded:
             item = self._reports[node]
             valid_until = time.time() if node in reports else 0.0
-            pairs += pairs_in(item.report, item.at, destinations, with_paths=with_paths, valid_until=valid_until)
+            pairs += pairs_in(
+                item.report, item.at, destinations, with_paths=with_paths, valid_until=valid_until, sources=sources
+            )
         part = ReportedCalls(pairs, [], [], [], self.memory.coverage)
         for node, report in reports.items():
             part.reporting.append(node)
@@ -149,10 +157,16 @@ class CallRecord:
 
     async def _catch_up_with(self, server: Server) -> None:
         while (page := await self._fetch(server, GetRememberedCalls(self.cursors.get(server[0])))) is not None:
-            self.memory.merge(page, time.time())
+            await self._merge(page)
             self.cursors[server[0]] = page.cursor
             if page.coverage is not None:
                 return
+
+    async def _merge(self, other: RememberedCalls) -> None:
+        for pairs in batched(other.pairs, MERGED_PAIRS_MAX, strict=False):
+            self.memory.add(pairs, time.time(), is_own=False)
+            await pause()
+        self.memory.merge(replace(other, pairs=()), time.time())
 
     async def keep_exchanging(self) -> None:
         """Merge the other servers' records, and add the reports from time to time. Runs forever."""
@@ -199,7 +213,7 @@ class CallRecord:
                 log.warning("server: the observed calls are lost: %s", error)
                 saved = None
             if saved is not None:
-                self.memory.merge(saved, time.time())
+                await self._merge(saved)
             self._is_loaded = True
 
     async def _save(self, valid_s: float) -> None:
@@ -208,7 +222,7 @@ class CallRecord:
         if self._path is None:
             return
         record = replace(self.memory.everything(), valid_until=time.time() + valid_s)
-        await asyncio.to_thread(_write, self._path, msgspec.json.encode(record))
+        await asyncio.to_thread(_write, self._path, record)
 
 
 def _read(path: Path, last_run: float) -> RememberedCalls | None:
@@ -220,7 +234,10 @@ def _read(path: Path, last_run: float) -> RememberedCalls | None:
     return saved
 
 
-def _write(path: Path, data: bytes) -> None:
+def _write(path: Path, record: RememberedCalls) -> None:
+    # The encoder holds the GIL, so it gets one pair at a time.
+    pairs = [msgspec.Raw(msgspec.json.encode(pair)) for pair in record.pairs]
+    data = msgspec.json.encode(msgspec.structs.asdict(record) | {"pairs": pairs})
     marker = path.with_suffix(UNSAVED_SUFFIX)
     with suppress(OSError):
         try:

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import (
     CallEvidence,
     GetCallEvidence,
@@ -58,7 +59,7 @@ from node.observability.traffic.breakdown import (
     kubernetes_services,
     node_counts,
 )
-from node.observability.traffic.call_memory import known_since
+from node.observability.traffic.call_memory import PAGE_ROWS, known_since
 from node.observability.traffic.history import History, HistoryPart, ServiceHistory, service_history
 from node.observability.traffic.merge import seen_of, service_latencies, traffic_of
 from node.observability.traffic.route_traffic import routes_by_gateway
@@ -92,6 +93,8 @@ PENDING_INTERVALS = 2
 """The report intervals that pass before every proxy has reported on a newly watched service."""
 AGENTS_MAX = 20_000
 PEER_TIMEOUT_S = 2.0
+PAGE_S_MAX = 1.0
+"""A busy server ends a page of calls early, so that its caller does not time out."""
 CACHE_TTL_S = 0.8
 """How long a collected result is reused for all clients."""
 COLLECT_TIME_SHARE = 0.05
@@ -265,20 +268,32 @@ class MeshTraffic:
         return uncounted_callers(reports, service, self._pod_identities(service) or (), time.time())
 
     async def observed_calls(self, rpc: GetObservedCalls) -> dict[str, Any]:
-        """Return all service-to-service calls that are known."""
+        """Return all service-to-service calls that are known, or a page of them."""
         await asyncio.gather(self.traffic(GetTraffic()), self.calls.load(), self.calls.exchange())
         reports, silent = self._latest
         memory = self.calls.memory
         for node, report in reports:
             memory.add_node(node, report.since)
         created_at = cluster_created_at(self._store())
-        return seen_of(
+        body = seen_of(
             reports,
             silent,
             memory.pairs(),
             lambda node: known_since(memory.coverage, [node], created_at),
             time.time(),
+            after=rpc.after,
+            unfolded=rpc.unfolded,
         )
+        pairs: list[msgspec.Raw] = []
+        rows = 0
+        deadline = self._now() + PAGE_S_MAX
+        for pair in body["Pairs"]:
+            pairs.append(msgspec.Raw(to_msgpack(pair)))
+            rows += 1 + len(pair["Requests"])
+            if rpc.after is not None and (rows >= PAGE_ROWS or self._now() >= deadline):
+                return body | {"Pairs": pairs, "More": True}
+            await pause()
+        return body | {"Pairs": pairs}
 
     async def call_evidence(self, rpc: GetCallEvidence) -> CallEvidence | ReportedCalls:
         """Return the calls to some services. The other servers send only those of them that this one may lack."""
@@ -295,11 +310,14 @@ class MeshTraffic:
                     current[node] = report
                     self.calls.on_report(node, report)
         destinations = None if rpc.services is None else frozenset(map(group_of, rpc.services))
-        own = self.calls.part(current.items(), destinations, rpc.after if rpc.own else None, with_paths=rpc.paths)
+        sources = None if rpc.sources is None else frozenset(rpc.sources)
+        after = rpc.after if rpc.own else None
+        own = self.calls.part(current.items(), destinations, after, with_paths=rpc.paths, sources=sources)
         return own if rpc.own else evidence_of(self._store(), rpc, [own, *filter(None, parts)])
 
     async def _part_of(self, server: tuple[str, str], rpc: GetCallEvidence) -> ReportedCalls | None:
-        request = GetCallEvidence(rpc.services, paths=rpc.paths, own=True, after=self.calls.cursors.get(server[0]))
+        after = self.calls.cursors.get(server[0])
+        request = GetCallEvidence(rpc.services, paths=rpc.paths, own=True, after=after, sources=rpc.sources)
         return await self._query_server(*server, request, ReportedCalls)
 
     async def token_users(self, rpc: GetTokenUsers) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from urllib.parse import unquote
 
 ANY = "{any}"
 """The placeholder for values that have no common shape."""
+TOKEN = "{token}"  # noqa: S105
 RANDOM_SHARE_MIN = 0.3
 """A token has at least this share of digits and capitals. A long name has fewer."""
 
@@ -29,18 +30,18 @@ _PLACEHOLDERS = {
     "{uuid}": _Placeholder("[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", _ANY_UUID),
     "{UUID}": _Placeholder("[0-9A-F]{8}-[0-9A-F]{4}-[0-9A-F]{4}-[0-9A-F]{4}-[0-9A-F]{12}", _ANY_UUID),
     "{date}": _Placeholder("[0-9]{4}-[0-9]{2}-[0-9]{2}"),
-    "{token}": _Placeholder("[0-9A-Za-z_=-]{16,}"),
+    TOKEN: _Placeholder("[0-9A-Za-z_=-]{16,}"),
     ANY: _Placeholder("[^/]+"),
 }
 _SHAPES = "|".join(f"(?P<{name[1:-1]}>{item.shape})" for name, item in _PLACEHOLDERS.items() if name != ANY)
 _NUMBERED = "(?P<prefix>(?:[A-Z]+|[A-Za-z][a-z]*)[-_])[0-9]{3,}"
 """An ID such as ``ORD-1001``. A prefix with mixed case may be a part of a token."""
-_SHAPED_SEGMENT = re.compile(rf"/(?:{_NUMBERED}|{_SHAPES})(?=(?:\.[a-z]{{2,5}}|:[A-Za-z]+)?(?:/|$))")
+_SHAPED_SEGMENT = re.compile(rf"/(?:{_NUMBERED}|{_SHAPES})(?=(?:\.[a-z]{{2,5}}|:[A-Za-z]+)?(?:[/;]|$))")
 _PLACEHOLDER = re.compile("(" + "|".join(map(re.escape, _PLACEHOLDERS)) + ")")
 _WITHOUT_WORDS = str.maketrans("", "", "abcdefghijklmnopqrstuvwxyz_-")
 _RPC = re.compile(r"(?:/[a-z][a-z0-9]*)?/(?:[\w.]+\.)?[A-Z]\w*/[A-Za-z]\w*|/\w+(?:\.\w+)+/[A-Za-z]\w*")
 """gRPC and its relatives: ``/shop.Orders/Get``."""
-_HAS_OTHER_FORMS = re.compile(r";|/:|%(?:2F|5C|3B|7F|[01])", re.IGNORECASE)
+_HAS_OTHER_FORMS = re.compile(r"%(?:2F|5C|3B|7F|[01])", re.IGNORECASE)
 """Permissions match such a path in several forms, or a class of a regex may not match one of its characters."""
 _SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
 
@@ -52,9 +53,14 @@ def is_pattern(path: str) -> bool:
 
 def may_fold(method: str, path: str) -> bool:
     """Whether a request's segments may be replaced with placeholders. Those of a gRPC method never are."""
-    if not path.startswith("/") or _HAS_OTHER_FORMS.search(path):
+    if not path.startswith("/") or ";" in path or "/:" in path or ("%" in path and _HAS_OTHER_FORMS.search(path)):
         return False
-    return method != "POST" or _RPC.fullmatch(path) is None
+    return not is_rpc(method, path)
+
+
+def is_rpc(method: str, path: str) -> bool:
+    """Whether a request has the form of a gRPC call."""
+    return method == "POST" and _RPC.fullmatch(path) is not None
 
 
 def folded_by_shape(path: str) -> str:
@@ -65,12 +71,13 @@ def folded_by_shape(path: str) -> str:
 def _placeholder_for(segment: re.Match[str]) -> str:
     if segment.lastgroup == "prefix":
         return f"/{segment['prefix']}{{n}}"
-    if segment.lastgroup == "token" and not _is_random(segment["token"]):
+    if segment.lastgroup == "token" and not is_random(segment["token"]):
         return segment[0]
     return f"/{{{segment.lastgroup}}}"
 
 
-def _is_random(text: str) -> bool:
+def is_random(text: str) -> bool:
+    """Whether a long text looks like a token, and not like a name."""
     rest = text.translate(_WITHOUT_WORDS)
     return len(rest) >= RANDOM_SHARE_MIN * len(text) and not rest.isalpha()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
 from raftstate.model.proxy.path_folding import (
@@ -16,6 +17,7 @@ from raftstate.model.proxy.path_folding import (
     path_of,
 )
 from raftstate.model.proxy.path_patterns import ANY, folded_by_shape, is_pattern, may_fold
+from raftstate.model.proxy.path_secrets import without_secrets
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
 
 ROWS_MAX = 1024
@@ -30,6 +32,10 @@ WIDE_VALUES_MIN = 48
 VALUES_MIN = 3
 PATH_CHARS_MAX = 512
 METHOD_CHARS_MAX = 32
+FOLDED_PARTS_MAX = 16
+"""The positions of deeper paths are not compared. That cost grows with the cube of the depth, and a request waits."""
+_NO_PATTERN = re.compile("%(?:2F|5C|7F|[01])", re.IGNORECASE)
+"""No pattern can stand for a path with an escaped slash or a control character."""
 
 Key = tuple[str, str]
 """A method, and a path or pattern."""
@@ -55,9 +61,8 @@ class RequestTable:
     def find(self, method: str, path: str) -> ObservedRequest | None:
         """Return the row that has recorded a request, if there is one."""
         key = method, path.replace("{", "%7B")
-        if key not in self._rows and may_fold(*key):
-            key = method, folded_by_shape(key[1])
-            key = key if key in self._rows else self._covering(key) or key
+        if key not in self._rows:
+            key = self._row_for(*key)
         return self._request(key) if key in self._rows else None
 
     def merge(self, requests: Iterable[ObservedRequest]) -> None:
@@ -66,7 +71,7 @@ class RequestTable:
             key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
             is_new = key not in self._rows
             self._put(key, item.last, item.once, item.until)
-            if is_new and ANY in key[1]:
+            if is_new and ANY in key[1] and may_fold(*key):
                 self._apply([Fold(parts_of(*key), 1)])
 
     def summarize(self) -> None:
@@ -97,20 +102,28 @@ class RequestTable:
         key = method, path
         if key in self._rows:
             return key
-        if not path or len(path) > PATH_CHARS_MAX or len(method) > METHOD_CHARS_MAX or "/" in method:
-            return UNRECORDED
-        if may_fold(method, path):
-            key = method, folded_by_shape(path)
-            if key in self._rows:
-                return key
-            if self._folded and (pattern := self._covering(key)) is not None:
-                return pattern
-        if len(self._rows) < ROWS_MAX:
+        key = self._row_for(method, path)
+        if key in self._rows or key == UNRECORDED or len(self._rows) < ROWS_MAX:
             return key
         if self._is_stuck:
             return UNRECORDED
         self._make_room()
         return self._key_of(method, path)
+
+    def _row_for(self, method: str, path: str) -> Key:
+        """Return the row to which a request belongs. It may not exist yet."""
+        if not path or len(path) > PATH_CHARS_MAX or len(method) > METHOD_CHARS_MAX or "/" in method:
+            return UNRECORDED
+        if not may_fold(method, path):
+            if (cleaned := without_secrets(method, path)) == path:
+                return method, path
+            return UNRECORDED if _NO_PATTERN.search(cleaned) else (method, folded_by_shape(cleaned))
+        key = method, folded_by_shape(path)
+        if key not in self._rows:
+            key = method, without_secrets(*key)
+        if key in self._rows or not self._folded:
+            return key
+        return self._covering(key) or key
 
     def _covering(self, key: Key) -> Key | None:
         """Return another row whose pattern includes this one."""
@@ -130,7 +143,7 @@ class RequestTable:
             self._rows[key] = max(last, old[0]), once and old == (last, True)
 
     def _foldable(self) -> dict[Parts, bool]:
-        return {parts_of(*key): once for key, (_, once) in self._rows.items() if may_fold(*key)}
+        return {parts_of(*key): once for key, (_, once) in self._rows.items() if _may_compare(*key)}
 
     def _wide_positions(self) -> list[Fold]:
         """Names that vary together, as in ``/api/users/list``, are not evidence for either position."""
@@ -171,6 +184,19 @@ class RequestTable:
         for key in [key for key in self._rows if key[0] in methods and key[1].startswith(prefixes)]:
             if may_fold(*key) and (covering := self._covering(key)) is not None:
                 self._put(covering, self._rows.pop(key)[0], False, self._until.pop(key, 0.0))
+
+
+def _may_compare(method: str, path: str) -> bool:
+    return path.count("/") + path.count(":") <= FOLDED_PARTS_MAX and may_fold(method, path)
+
+
+def cleaned_requests(requests: tuple[ObservedRequest, ...]) -> tuple[ObservedRequest, ...]:
+    """Replace the secrets that a sidecar or a server of release 0.14.0 has left in some rows."""
+    for item in requests:
+        text = item.pattern or item.path
+        if without_secrets(item.method, text) != text:
+            return merge_requests([requests])
+    return requests
 
 
 def merge_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:

@@ -5,21 +5,18 @@ from __future__ import annotations
 import asyncio
 import re
 import uuid
-from typing import Any
 
 import msgspec
 from aiohttp import web
 
-from node.api.http.reads.shared_datacenters import SharedResults, read_shared
+from node.api.http.reads.observed_calls import observed_calls
 from node.api.http.requests.context import ACL_READ, FILTER, OPERATOR_READ, Context, Routes, requires_write
 from node.api.http.requests.errors import BadRequest
 from node.api.http.requests.options import path_part, read_options
 from node.api.http.responses.mesh import MeshSeen, MeshTokens, MeshTraffic
 from node.api.http.responses.respond import filtered_by_acls, json_response, query_headers
 from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.reports import GetObservedCalls, GetTokenUsers, ReadTap, TapReply, TapRequest
-from node.errors import Refused
-from node.observability.traffic.shared_traffic import combined_seen
+from node.backend.protocol.reports import GetTokenUsers, ReadTap, TapReply, TapRequest
 from raftstate.model.proxy.traffic import Tap
 from raftstate.model.wire import to_json, to_msgpack
 
@@ -50,19 +47,11 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All calls between services that the servers remember, with methods and paths where known.
 
-    ``?shared`` adds the calls in the datacenters that share this one's intentions.
+    ``?shared`` adds the calls in the datacenters that share this one's intentions. ``?unfolded`` keeps the values
+    that only look like IDs.
     """
-    own = await call_operator(ctx.unfiltered, GetObservedCalls())
-    shared = await read_shared(ctx, observed_calls) if "shared" in request.query else SharedResults[Any]()
-    body = combined_seen(own, shared.results) if shared.results else own
-    return json_response(body | {"Unchecked": shared.unchecked})
-
-
-async def observed_calls(ctx: Context) -> Any:
-    """Return a datacenter's recorded calls. Raises Refused without ``operator:read``."""
-    if not ctx.may_read("operator", ""):
-        raise Refused("Permission denied: the token lacks operator:read", http_status=403)
-    return await call_operator(ctx.unfiltered, GetObservedCalls())
+    body = await observed_calls(ctx, shared="shared" in request.query, unfolded="unfolded" in request.query)
+    return json_response(body)
 
 
 @routes.add("GET", "/v1/mesh/tap/{service:.*}", access=requires_write("service"), response=bytes, streams=True)

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
+from itertools import batched
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.api.http.requests.context import Context
+from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import CallEvidence, GetCallEvidence, RememberedPair, ServiceEvidence
 from node.backend.protocol.declarations import call_operator
 from node.errors import Refused, Unsupported
@@ -18,6 +21,7 @@ from node.observability.traffic.simulate import Gap
 from raftstate.acl import WRITE
 from raftstate.acl.rules import INTENTION
 
+PAIRS_PER_READ = 48
 LOST_CALLS_S = 3600.0
 """For how long a prediction is in doubt after calls were lost."""
 OF_OLDER_SERVERS = ServiceEvidence(known_since=float("inf"))
@@ -76,17 +80,32 @@ async def calls_with_paths(
 
 
 async def _paths(ctx: Context, request: GetCallEvidence) -> dict[str, list[RememberedPair]] | None:
+    """Read a few pairs at a time, because all their paths at once would stall the servers."""
+    calls: dict[str, list[RememberedPair]] = {service: [] for service in request.services or ()}
     try:
-        evidence = msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence)
+        listed = await _pairs(ctx, GetCallEvidence(request.services))
+        keys = sorted((pair.destination, pair.source) for pair in listed if pair.destination in calls)
+        if len(keys) <= PAIRS_PER_READ:
+            pairs = await _pairs(ctx, request)
+        else:
+            pairs = []
+            for part in batched(keys, PAIRS_PER_READ, strict=False):
+                services, sources = (tuple(set(names)) for names in zip(*part, strict=True))
+                found = await _pairs(ctx, replace(request, services=services, sources=sources))
+                pairs += (pair for pair in found if (pair.destination, pair.source) in part)
     except Refused as error:  # another datacenter checks the token itself
         if error.http_status != 403:
             raise
         return None
-    calls: dict[str, list[RememberedPair]] = {service: [] for service in request.services or ()}
-    for pair in evidence.pairs:
+    for pair in pairs:
         if pair.destination in calls:
             calls[pair.destination].append(pair)
     return calls
+
+
+async def _pairs(ctx: Context, request: GetCallEvidence) -> list[RememberedPair]:
+    await pause()
+    return msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence).pairs
 
 
 def _may_write_intentions(ctx: Context, service: str) -> bool:

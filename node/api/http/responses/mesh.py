@@ -241,6 +241,8 @@ class SeenRequest(TypedDict):
     LastSeen: str
     LastInFlight: NotRequired[str]
     """When such a request was last known to be in flight, if that is later."""
+    Once: NotRequired[bool]
+    """Set if only one such request was seen."""
 
 
 class SeenPair(TypedDict):

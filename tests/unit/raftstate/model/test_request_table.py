@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Iterable
 from random import Random
+from urllib.parse import unquote
 
 import pytest
 
 from raftstate.model.proxy.path_patterns import allowing_regex, exact_regex
-from raftstate.model.proxy.request_table import ROWS_MAX, RequestTable, merge_requests, summarize_requests
+from raftstate.model.proxy.request_table import (
+    FOLDED_PARTS_MAX,
+    ROWS_MAX,
+    RequestTable,
+    cleaned_requests,
+    merge_requests,
+    summarize_requests,
+)
 from raftstate.model.proxy.traffic import ObservedRequest
 
 
@@ -122,3 +131,56 @@ def test_no_request_is_lost(seed: int) -> None:
         known = re.compile("|".join(exact_regex(text) if text else ".*" for text in texts(rows)))
         assert all(map(known.fullmatch, paths))
         assert all(item.last for item in rows)
+
+
+def random_text(rng: Random, size: int, alphabet: str = string.ascii_letters + string.digits + "-_") -> str:
+    return "".join(rng.choices(alphabet, k=size))
+
+
+@pytest.mark.parametrize(
+    ("method", "template", "pattern"),
+    [
+        ("GET", "/reset/eyJhbGciOiJIUzI1NiJ9.{0}.{1}", "/reset/{any}.{token}"),
+        ("GET", "/confirm/NDI.Z4Ax9w.{0}/done", "/confirm/{any}.{token}/done"),
+        ("GET", "/confirm/{0}.1799999999", "/confirm/{token}.{any}"),
+        ("GET", "/paseto/v4.local.{0}", "/paseto/v4.local.{token}"),
+        ("GET", "/orders/17;jsessionid={0}.node1", "/orders/{n};jsessionid={token}.node1"),
+        ("GET", "/a;v=1/{0}", "/a;v=1/{token}"),
+        ("GET", "/download/{0}%3D%3D", "/download/{token}"),
+        ("GET", "/download/{0}%2B{1}%3D", "/download/{any}"),
+        ("POST", "/bot123456789:{0}/send", "/{any}:{token}/send"),
+        ("POST", "/hooks/T01/a{2}", "/hooks/T01/{token}"),
+        ("GET", "/sessions/{3}", "/sessions/{token}"),
+        ("GET", "/static/app.min.{0}.js.map", "/static/app.min.{token}.js.map"),
+    ],
+)
+def test_long_secrets_are_replaced(method: str, template: str, pattern: str) -> None:
+    rng = Random(0)
+    plain = string.ascii_letters + string.digits
+    lowercase = string.ascii_lowercase + string.digits
+    paths = [
+        template.format(
+            random_text(rng, 43), random_text(rng, 43), random_text(rng, 43, plain), random_text(rng, 40, lowercase)
+        )
+        for _ in range(40)
+    ]
+    rows = recorded(paths, method)
+    assert texts(rows) == {pattern}
+    assert all(re.fullmatch(allowing_regex(pattern), unquote(path)) for path in paths)
+    assert cleaned_requests(rows) is rows
+    assert texts(cleaned_requests(tuple(ObservedRequest(method, path, 1.0) for path in paths))) == {pattern}
+
+
+def test_a_secret_does_not_absorb_the_names_beside_it() -> None:
+    rows = recorded(["/reset/form", f"/reset/eyJhbGciOiJIUzI1NiJ9.{random_text(Random(0), 43)}"] * 2)
+    assert texts(summarize_requests([rows])) == {"/reset/form", "/reset/{any}.{token}"}
+
+
+def test_a_secret_beside_an_escaped_slash_is_not_recorded() -> None:
+    assert texts(recorded([f"/a%2Fb/{random_text(Random(0), 43)}"])) == {""}
+
+
+def test_the_positions_of_very_deep_paths_are_not_compared() -> None:
+    rng = Random(0)
+    paths = ["/" + "/".join(rng.choices("abcdefgh", k=FOLDED_PARTS_MAX + 1)) for _ in range(ROWS_MAX + 9)]
+    assert texts(recorded(paths)) == {*paths[:ROWS_MAX], ""}

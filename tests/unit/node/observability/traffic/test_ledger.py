@@ -158,3 +158,17 @@ def test_an_older_sidecar_hides_neither_unparsed_requests_nor_those_in_flight() 
     ledger.record("api-1", "api", SidecarTraffic(2.0, (declared,)), 0.0)
     (pair,) = ledger.rows(AT)
     assert {row.path: row.until for row in requests_until(pair, AT + 9)} == {"": 0.0, "/a": AT + 9}
+
+
+def test_the_largest_tables_give_way_in_a_full_report() -> None:
+    def caller(name: str, paths: list[str]) -> CallerCounts:
+        requests = tuple(ObservedRequest("GET", path, AT, once=True) for path in paths)
+        return CallerCounts(name, "http", calls=len(paths), last_call=AT, requests=requests)
+
+    crawlers = [caller(f"edge-{n}", [f"/cart;id={number}" for number in range(1000)]) for n in range(5)]
+    paths = [f"/books/{letter}" for letter in "abcdefghij"]
+    ledger = Ledger()
+    ledger.record("api-1", "api", report(*crawlers, caller("shop", paths)), 0.0)
+    *others, shop = ledger.rows(AT)
+    assert [item.path for item in shop.requests] == paths, "neither folded nor dropped"
+    assert [len(row.requests) for row in others] == [1000, 1000, 1000, 1000, 1]

@@ -8,6 +8,10 @@ from random import Random
 import pytest
 
 from node.observability.traffic.path_sets import Overlap, overlap
+from node.observability.traffic.request_rules import Clause, reduced
+from proxy.authz import Request
+from proxy.authz.permission import compile_permission
+from raftstate.model.rows.intention import HTTPMatch, Permission
 from raftstate.model.values.regex import compile_regex
 
 ATOMS = ["a", "/", "0", "é", ".", r"\.", r"\d", "[^/]", "[a0]", "(a|0)", "(?i)", "|", "$", r"\Qa|\E", "[[:digit:]|]"]
@@ -49,3 +53,19 @@ def test_all_and_none_are_never_wrong() -> None:
 )
 def test_only_literals_and_whole_classes_cover_a_pattern(rule: str, expected: Overlap) -> None:
     assert overlap("/café/[0-9]+/items", rule) is expected
+
+
+@pytest.mark.parametrize(
+    ("allows", "http", "decides"),
+    [
+        (True, HTTPMatch(path_regex="/cart;id=[0-9A-Za-z_=-]{16,}"), True),
+        (True, HTTPMatch(path_prefix="/cart"), True),
+        (True, HTTPMatch("/cart"), False),
+        (False, HTTPMatch("/cart"), True),
+        (False, HTTPMatch("/carts"), False),
+    ],
+)
+def test_a_pattern_with_parameters_is_matched_in_both_forms(allows: bool, http: HTTPMatch, decides: bool) -> None:
+    assert reduced((Clause(allows, http),), "GET", "/cart;id={token}") == ((Clause(allows),) if decides else ())
+    permission = compile_permission(Permission("allow" if allows else "deny", http))
+    assert permission.matches(Request("GET", "/cart;id=0123456789ABCDEF")) is decides

@@ -4,14 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import time
+from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from node.backend.protocol.call_rpcs import CallEvidence, GetCallEvidence, GetRememberedCalls, RememberedPair
+from node.api.http.reads.call_evidence import PAIRS_PER_READ, calls_with_paths
+from node.api.http.reads.observed_calls import observed_calls
+from node.backend.protocol.call_rpcs import (
+    CallEvidence,
+    Coverage,
+    GetCallEvidence,
+    GetRememberedCalls,
+    RememberCalls,
+    RememberedCalls,
+    RememberedPair,
+)
 from node.backend.protocol.declarations import OPERATOR_READ, RPCS, Need, decode_rpc
-from node.backend.protocol.reports import AgentTraffic, PairTraffic
+from node.backend.protocol.reports import AgentTraffic, GetObservedCalls, PairTraffic
 from node.backend.protocol.wire import OperatorRequest
 from node.errors import BadRequest
 from node.observability.traffic import call_memory
@@ -119,3 +131,54 @@ def test_a_server_reveals_paths_only_to_operators_and_to_the_owner_of_the_servic
     assert need(paths=True, as_owner=True) == Need("intention", WRITE, "api")
     with pytest.raises(BadRequest):
         need(paths=True, as_owner=True, services=["api", "db"])
+
+
+def test_a_full_memory_forgets_the_largest_table_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_memory, "REQUESTS_MAX", 6)
+    memory = CallMemory("", NOW)
+    crawler = remembered("edge", *(f"/{letter}" for letter in "abcdef"))
+    memory.add([crawler, remembered("shop", "/a", "/b"), crawler], NOW)
+    assert [[item.path for item in pair.requests] for pair in memory.pairs()] == [[""], ["/a", "/b"]]
+    memory.forget_old(NOW + KEEP_S + 1)
+    assert memory.rows == 0
+
+
+async def test_secrets_from_the_previous_release_are_neither_saved_nor_returned(tmp_path: Path) -> None:
+    secret = "A1b2C3d4E5f6G7h8I9j0"
+    path = tmp_path / "observed-calls.json"
+    saved = RememberedCalls((remembered("saved", f"/cart;jsessionid={secret}"),), Coverage(NOW - 60))
+    path.write_bytes(msgspec.json.encode(saved))
+    page = RememberedCalls((remembered("merged", f"/a/b.{secret}"),), Coverage(NOW - 60))
+    report = AgentTraffic((calls("reported", "api", f"/a/{secret}%3D"),))
+
+    async def older_server(node: str, address: str, body: bytes, timeout_s: float) -> bytes:
+        responses = {"mesh.remembered": page, "mesh.traffic": [("n2", 0.0, report)]}
+        return to_msgpack(responses.get(msgspec.msgpack.decode(body, type=OperatorRequest).rpc_name))
+
+    server = MeshTraffic("a", older_server, lambda: [("b", "")], tuple, calls_file=path)
+    await server.remember_calls(RememberCalls(to_msgpack(report), "n1"))
+    seen = [to_msgpack(await server.observed_calls(GetObservedCalls(unfolded=flag))) for flag in (False, True)]
+    evidence = to_msgpack(await server.call_evidence(GetCallEvidence(("api",), paths=True)))
+    await server.close()
+    for data in (*seen, evidence, path.read_bytes()):
+        assert (secret.encode() in data, data.count(b"{token}")) == (False, 3)
+
+
+async def test_a_large_record_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.server.traffic.mesh_traffic.PAGE_ROWS", 30)
+    server = MeshTraffic("a", TwoServers()._call, tuple, tuple)
+    pairs = [remembered(f"web-{number:03}", "/a", "/b") for number in range(100)]
+    server.calls.memory.add(pairs, NOW)
+    paths_per_response = []
+
+    async def operator(name: str, params: Any) -> Any:
+        handler: Any = server.observed_calls if name == "mesh.seen" else server.call_evidence
+        data = to_msgpack(await handler(decode_rpc(RPCS[name], params)))
+        paths_per_response.append(data.count(b"GET"))
+        return msgspec.msgpack.decode(data)
+
+    ctx = Mock(unfiltered=Mock(operator=operator))
+    seen = msgspec.json.decode(await observed_calls(ctx, shared=False, unfolded=False))
+    assert [pair["Source"] for pair in seen["Pairs"]] == [pair.source for pair in pairs]
+    assert await calls_with_paths(ctx, ctx, ["api"]) == {"api": pairs}
+    assert max(paths_per_response) == 2 * PAIRS_PER_READ
