@@ -16,8 +16,10 @@ from proxy.net.reachable import accepts_connections, probe_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import SocketSource, TcpTransport, numeric_address
 from raftstate.lookups import resolve
-from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import ProbeResult, SidecarSelf
 from raftstate.model.values.address import LOOPBACK
+
+_APP_DOWN = "app-down"
 
 
 class ServiceCluster(Protocol):
@@ -113,17 +115,23 @@ def _app_host(config: Configuration, port: int, namespace: NamespaceLink | None,
     return host if namespace is None else namespace.app_host(host, port)
 
 
-async def has_app_started(config: Configuration, namespace: NamespaceLink | None) -> bool:
-    """Whether the app listens on any of its ports. One that may serve on unlisted ports counts as started."""
+async def probe_app(config: Configuration, namespace: NamespaceLink | None) -> ProbeResult:
+    """Test whether the app listens on any of its ports; see `ProbeRequest.app`.
+
+    One that may serve on unlisted ports counts as started.
+    """
     me = config.self
     if me is None:
-        return False
+        return ProbeResult(_APP_DOWN, "the sidecar has no configuration yet")
     ports = {me.local_port, *(item.port for item in me.ports)} - {0}
     if not ports or me.other_ports_protocol:
-        return True
+        return ProbeResult(text="the application's ports are not known")
     fallback = LoopbackFallback()
     addresses = [(_app_host(config, port, namespace, fallback), port) for port in ports]
-    return await accepts_connections(addresses, namespace.new_socket if namespace else socket.socket)
+    is_listening = await accepts_connections(addresses, namespace.new_socket if namespace else socket.socket)
+    if is_listening is None:
+        return ProbeResult(_APP_DOWN, "the connection was neither accepted nor refused")
+    return ProbeResult("" if is_listening else _APP_DOWN)
 
 
 async def _resolve_and_connect(transport: TcpTransport, host: str, port: int, source: SocketSource | None) -> None:

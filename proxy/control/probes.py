@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from proxy.clusters.gateway_dialer import paths_to
-from proxy.clusters.local_app import has_app_started
+from proxy.clusters.local_app import probe_app
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
 from proxy.net.namespace import NamespaceLink
@@ -46,7 +46,7 @@ class Prober:
         config = self._config
         results: tuple[ProbeResult, ...]
         if request.app:
-            results = (ProbeResult("" if await self._wait_for_app(request.wait_s) else "app-down"),)
+            results = (await self._wait_for_app(request.wait_s),)
         elif request.check:
             address = config.self.local_address if config.self is not None else LOOPBACK
             results = (await self._run_check(request.check, address),)
@@ -69,14 +69,14 @@ class Prober:
             return result
         return ProbeResult("timeout", "no response (simulated partition)", host_port(callee.address, callee.port))
 
-    async def _wait_for_app(self, wait_s: float) -> bool:
-        """Whether the app listens within this time."""
+    async def _wait_for_app(self, wait_s: float) -> ProbeResult:
+        """Probe the app until it listens, for at most this time."""
         deadline = time.monotonic() + wait_s
-        while not await has_app_started(self._config, self._namespace):
-            if time.monotonic() >= deadline:
-                return False
+        while True:
+            result = await probe_app(self._config, self._namespace)
+            if not result.cause or time.monotonic() >= deadline:
+                return result
             await asyncio.sleep(self._app_polls.next_s())
-        return True
 
     def take_results(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""

@@ -27,6 +27,7 @@ from raftstate.model.proxy.sidecar_changes import DeltaDecoder
 from raftstate.model.proxy.sidecar_headers import (
     LINEAGE_HEADER,
     NAMESPACED_HEADER,
+    NETWORK_HEADER,
     PID_HEADER,
     PROXY_HEADERS,
     REPLACED_HEADER,
@@ -97,17 +98,19 @@ class UpdateStream:
         replaces: str = "",
         shared: bool = False,
         wraps_app: bool = False,
+        network: str = "",
         namespace_flags: str | None = None,
         app_error: Callable[[], str] = str,
     ) -> None:
         """``replaces`` identifies the process whose stream this process takes over, if any. ``shared``: this process
-        is a shared proxy. ``wraps_app``: the app is its command.
+        is a shared proxy. ``wraps_app``: the app is its command. ``network``: see `NETWORK_HEADER`.
 
         If the app has its own network namespace, ``namespace_flags`` are the flags that selected it, and
         ``app_error`` returns why the app cannot be reached there.
         """
         self._replaces, self._shared = replaces, shared
         self._wraps_app = wraps_app
+        self._network = network
         self._namespace_flags, self._app_error = namespace_flags, app_error
         self.no_takeover_pending = asyncio.Event()
         """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
@@ -407,6 +410,7 @@ class UpdateStream:
         return {
             "Content-Type": "application/json",
             PID_HEADER: str(os.getpid()),
+            NETWORK_HEADER: self._network,
             **PROXY_HEADERS,
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),

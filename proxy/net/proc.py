@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,6 +11,7 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 TCP_TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 TCP_LISTEN = "0A"
 """The state of a listening socket in those tables. The kernel lists such sockets before all connections."""
+_UDP_TABLES = ("/proc/net/udp", "/proc/net/udp6")
 
 
 def read_proc(path: str | Path) -> str:
@@ -24,6 +25,13 @@ def proc_rows(path: str | Path, *, has_header: bool = False) -> Iterator[list[st
         if has_header:
             lines.readline()
         yield from (os.fsdecode(line).split() for line in lines)
+
+
+def has_udp_server(ports: Collection[int]) -> bool:
+    """Whether a UDP socket without a peer is bound to any of these ports."""
+    suffixes = tuple(f":{port:04X}" for port in ports)
+    rows = (row for table in _UDP_TABLES for row in proc_rows(table, has_header=True))
+    return any(local.endswith(suffixes) and peer.endswith(":0000") for _, local, peer, *_ in rows)
 
 
 def process_ids() -> list[int]:

@@ -8,6 +8,7 @@ log each one.
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import struct
 from collections.abc import Callable, Sequence
@@ -18,6 +19,7 @@ from raftstate.backoff import Backoff
 from raftstate.lookups import resolve
 
 PROBE_TIMEOUT_S = 1.0
+_NOBODY_LISTENS = (errno.ECONNREFUSED, errno.EHOSTUNREACH)
 _LINGER_RESET = struct.pack("ii", 1, 0)
 
 SocketFactory = Callable[[int, int], socket.socket]
@@ -40,20 +42,27 @@ def start_polls() -> Backoff:
 
 async def accepts_connections(
     addresses: Sequence[tuple[str, int]], new_socket: SocketFactory = socket.socket
-) -> bool:
-    """Whether any of these hosts and ports passes :func:`probe_port` within `PROBE_TIMEOUT_S`."""
+) -> bool | None:
+    """Whether any of these hosts and ports passes :func:`probe_port` within `PROBE_TIMEOUT_S`.
 
-    async def accepts(host: str, port: int) -> bool:
+    Returns None if that is not known. An overloaded server's kernel ignores new connections, and this process may
+    have run out of descriptors.
+    """
+
+    async def accepts(host: str, port: int) -> bool | None:
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 await probe_port(host, port, new_socket)
-        except OSError, OverflowError:  # the port may not have been validated yet
+        except OSError as error:
+            return False if error.errno in _NOBODY_LISTENS else None
+        except OverflowError:  # the port may not have been validated yet
             return False
         return True
 
     if len(addresses) == 1:
         return await accepts(*addresses[0])
-    return any(await asyncio.gather(*(accepts(*address) for address in addresses)))
+    results = await asyncio.gather(*(accepts(*address) for address in addresses))
+    return any(results) or (None if None in results else False)
 
 
 async def probe_address(new_socket: SocketFactory, family: int, address: Any) -> None:

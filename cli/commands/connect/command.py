@@ -30,7 +30,7 @@ from cli.terminal.output import echo, note
 from cli.terminal.rows import PRINT_JSON, print_if_json
 from node.api.client.client import ApiClient
 from node.host.process_state.status import SHARED_PROXY, SIDECAR
-from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
+from node.processes.sidecar.app_checks import app_check, register_check
 from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.record import record_start
 from node.processes.sidecar.registered import (
@@ -54,6 +54,7 @@ from node.processes.sidecar.upstreams import (
 from node.processes.sidecar.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
 from raftstate.model.proxy.local_sidecars import PortClaim
+from raftstate.model.rows.app_check import APP_CHECK, APP_CHECK_PREFIX
 from raftstate.model.rows.catalog import SIDECAR_CHECK
 from raftstate.model.values.address import LOOPBACK, is_ip, parse_address
 
@@ -164,7 +165,7 @@ def _ensure_service(
 
 def _has_check(api: ApiClient, instance: str, *names: str) -> bool:
     """Return whether the instance has a check that an earlier run with ``-register`` left behind."""
-    checks = api.agent.checks().fetch().values()
+    checks = [check for id, check in api.agent.checks().fetch().items() if not id.startswith(APP_CHECK_PREFIX)]
     return any(check["ServiceID"] == instance and check["Name"] in names for check in checks)
 
 

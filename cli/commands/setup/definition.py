@@ -21,7 +21,8 @@ from node.config.definitions.services_and_checks import CheckDefinition, Connect
 from node.config.input.consul_json import convert
 from node.config.state_ownership import states_in
 from node.host.directory import HostDirectory
-from node.processes.sidecar.app_checks import APP_CHECK, app_check
+from node.processes.sidecar.app_checks import app_check
+from raftstate.model.rows.app_check import APP_CHECK
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.rows.ports import default_port
 from raftstate.model.values.address import LOOPBACK, host_port

@@ -26,14 +26,14 @@ report that the app listens is lost, the next request follows after this time an
 class AppStart:
     """Watches the apps of new sidecars.
 
-    ``on_listen`` is called with a sidecar's ID when its app listens. ``end_wait`` saves that the wait has ended.
+    ``on_listen`` is called with a sidecar when its app listens. ``end_wait`` saves that the wait has ended.
     """
 
     def __init__(
         self,
         local: LocalState,
         probes: SidecarProbes,
-        on_listen: Callable[[str], None],
+        on_listen: Callable[[ConnectedSidecar], None],
         end_wait: Callable[[str], Awaitable[None]],
     ) -> None:
         self._local = local
@@ -44,7 +44,7 @@ class AppStart:
     async def must_wait(self, sidecar: ServiceDefinition, *, shares_network: bool) -> bool:
         """Whether a new process waits. ``shares_network``: the agent can probe its app, which saves a round trip."""
         proxy = self._local.with_app_ports(sidecar.to_row(self._local.node)).proxy
-        if proxy is None or not _ports(proxy):
+        if proxy is None or not proxy.app_ports:
             return False
         return not (shares_network and await _listens(proxy))
 
@@ -54,7 +54,9 @@ class AppStart:
         After a quick restart, that check still passes, but it may fail before the app listens.
         """
         checks = self._local.checks_of(sidecar.instance)
-        if _ports(sidecar.feed.proxy.settings) and any(check.row.interval for check in checks):
+        if not (sidecar.feed.proxy.settings.app_ports and any(check.row.interval for check in checks)):
+            return
+        if not await self._has_started(sidecar, wait_s=0.0):  # otherwise the checks have just run, as it connected
             await self._poll(sidecar)
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
@@ -64,25 +66,21 @@ class AppStart:
 
     async def _poll(self, sidecar: ConnectedSidecar) -> None:
         polls = start_polls()
-        while not await self._has_started(sidecar):  # noqa: ASYNC110 - there is no event
+        while not await self._has_started(sidecar, SIDECAR_WAIT_S):  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(polls.next_s())
-        self._on_listen(sidecar.id)
+        self._on_listen(sidecar)
 
-    async def _has_started(self, sidecar: ConnectedSidecar) -> bool:
+    async def _has_started(self, sidecar: ConnectedSidecar, wait_s: float) -> bool:
         if sidecar.owner.is_envoy:
             registered = self._local.services.get(sidecar.id)
             return registered is None or registered.row.proxy is None or await _listens(registered.row.proxy)
         with suppress(TimeoutError):
-            async with asyncio.timeout(SIDECAR_WAIT_S + PROBE_WAIT_S):
-                results = await self._probes.request(sidecar, app=True, wait_s=SIDECAR_WAIT_S)
+            async with asyncio.timeout(wait_s + PROBE_WAIT_S):
+                results = await self._probes.request(sidecar, app=True, wait_s=wait_s)
                 return not any(result.cause for result in results)
         return False
 
 
-def _ports(proxy: ServiceProxy) -> set[int]:
-    return {proxy.local_service_port, *(item.port for item in proxy.local_service_ports or ())} - {0}
-
-
 async def _listens(proxy: ServiceProxy) -> bool:
     host = proxy.local_service_address or LOOPBACK
-    return not _ports(proxy) or await accepts_connections([(host, port) for port in _ports(proxy)])
+    return not proxy.app_ports or bool(await accepts_connections([(host, port) for port in proxy.app_ports]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from enum import Enum, auto
 
 import msgspec
 
@@ -21,6 +22,15 @@ from raftstate.model.rows.intention import ENFORCE
 
 ENVOY_PID = "of Envoy"
 """A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""
+
+
+class AppAccess(Enum):
+    """Who can probe the address at which a sidecar dials its app."""
+
+    NONE = auto()
+    AGENT = auto()
+    """It is in the agent's network namespace."""
+    SIDECAR = auto()
 
 
 class StreamOwner(msgspec.Struct, frozen=True):
@@ -52,6 +62,7 @@ class ConnectedSidecar(msgspec.Struct):
     """The registration as the sidecar sent it, without what it inherits from its instance."""
     acked_at: float
     """Loop time of the last acknowledgement."""
+    app_access: AppAccess = AppAccess.NONE
     unresponsive: bool = False
     draining: bool = False
     """Whether the sidecar is shutting down and accepts no new calls."""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.app_start import AppStart
-from node.agent.streams.connected import ConnectedSidecar, StreamOwner, for_instance
+from node.agent.streams.connected import AppAccess, ConnectedSidecar, StreamOwner, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.host_partition import ProxyPartition
@@ -28,6 +28,7 @@ from node.agent.streams.traffic import TrafficListener, TrafficReports
 from node.config.agent_options import AgentOptions
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.errors import NodeError
+from node.host.network_identity import is_own_network
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
@@ -111,6 +112,7 @@ class SidecarStreams:
         wraps_app: bool = False,
         is_starting: bool = False,
         is_local_envoy: bool = False,
+        network: str | None = None,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
@@ -121,8 +123,8 @@ class SidecarStreams:
         that give the app its own network namespace. ``shared``: the process is a shared proxy.
         ``is_local``: it is known to run in the agent's network namespace. ``wraps_app``: the app is its command.
         ``is_starting``: the process has no configuration yet. ``is_local_envoy``: it is an Envoy in the agent's
-        network namespace, so that the agent can probe its app. ``authorizer`` returns the current permissions of the
-        sidecar's ACL token.
+        network namespace, so that the agent can probe its app. ``network`` is a built-in proxy's `network_identity`,
+        which release 0.14.0 does not send. ``authorizer`` returns the current permissions of the sidecar's ACL token.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -163,6 +165,7 @@ class SidecarStreams:
             definition.proxy.destination_service_name,
             requested,
             asyncio.get_running_loop().time(),
+            AppAccess.AGENT if is_local_envoy else _app_access(network, namespace),
         )
         self._connected[sidecar_id] = sidecar
         sidecar.note = note
@@ -387,6 +390,13 @@ class SidecarStreams:
         self.rejected.close()
         for feed in self._all_feeds():
             feed.close()
+
+
+def _app_access(network: str | None, namespace_flags: str) -> AppAccess:
+    """A proxy of release 0.14.0 cannot probe for a check, because it reports an overloaded app like a dead one."""
+    if network is None:
+        return AppAccess.NONE
+    return AppAccess.AGENT if is_own_network(network) and not namespace_flags else AppAccess.SIDECAR
 
 
 def _note(facts: SidecarFacts, namespace_flags: str) -> str:

@@ -15,6 +15,7 @@ from node.config.definitions.proxy import ProxyDefinition
 from node.config.input.consul_json import Duration
 from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS, extra_address_problem
+from raftstate.model.rows.app_check import opt_out_problem
 from raftstate.model.rows.catalog import (
     ALL_GATEWAYS,
     CRITICAL,
@@ -285,7 +286,7 @@ class ServiceDefinition(Wire, frozen=True):
             return f"Invalid port {self.port}: it must be between 0 and 65535"
         if problem := service_ports_problem(self.kind, self.ports, self.port):
             return problem
-        if problem := _meta_problem(self.meta, self.kind):
+        if problem := _meta_problem(self.meta, self.kind) or opt_out_problem(self.meta):
             return f"Invalid Service Meta: {problem}"
         if self.address in ("0.0.0.0", "::", "[::]"):
             return f"Invalid service address: {self.address!r} is not an address that clients can connect to"

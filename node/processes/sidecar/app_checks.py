@@ -3,8 +3,8 @@
 If Lictor registers the instance, an app with a port has a TCP check. One without has a TTL check, which passes while
 ``lictor connect -register`` runs. Without either check, nothing would detect that the sidecar and app were killed.
 
-A wrapped command without a port also gets a critical check when it fails. That one is separate, so that it replaces
-none of the user's checks.
+A wrapped command also gets a critical check when it fails, unless a check of its port will show that. That one is
+separate, so that it replaces none of the user's checks.
 """
 
 from __future__ import annotations
@@ -15,16 +15,24 @@ from typing import Any
 
 from node.api.client.client import ApiClient
 from proxy.net.jobs import rounds
-from raftstate.model.rows.catalog import CRITICAL, SIDECAR_CHECK, WARNING
+from raftstate.model.rows.app_check import (
+    APP_CHECK,
+    APP_CHECK_PREFIX,
+    COMMAND_CHECK,
+    SIDECAR_PROBES_NOTE,
+    is_own_check,
+    opts_out,
+)
+from raftstate.model.rows.catalog import CRITICAL, PASSING, SIDECAR_CHECK, WARNING
 from raftstate.model.values.address import host_port
 from raftstate.user_errors import UserFacingError
 
 TTL = "30s"
 INTERVAL_S = 10.0
-APP_CHECK = "App listening"
-COMMAND_CHECK = "Command running"
 _COMMAND_TTL = "8760h"
 """The check is never refreshed. Its expiry would only replace its output."""
+_RESTART_TTL = "5s"
+"""How long an app that has listened may take to restart, before its failure counts."""
 
 
 def app_check(address: str, port: int, *, supervised: bool = False) -> dict[str, Any]:
@@ -75,6 +83,24 @@ def report_failure(api: ApiClient, instance: str, failure: str) -> None:
     check = {"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _COMMAND_TTL}
     api.agent.register_check(check | {"Status": WARNING})  # the catalog gets an output only with a new status
     api.agent.update_check(check_id, CRITICAL, failure)
+
+
+def report_server_failure(api: ApiClient, instance: str, failure: str) -> None:
+    """Like `report_failure`, for an app with a port, if no other check will fail. Raises UserFacingError."""
+    service = api.agent.services().fetch().get(instance)
+    checks = {id: check for id, check in api.agent.checks().fetch().items() if check["ServiceID"] == instance}
+    if service is None or opts_out(service["Meta"] or {}):
+        return
+    if any(is_own_check(id, check["Name"]) for id, check in checks.items()):
+        return
+    listening = checks.get(APP_CHECK_PREFIX + instance)
+    if listening is None:
+        report_failure(api, instance, failure)
+    elif listening["Notes"] == SIDECAR_PROBES_NOTE:  # and this sidecar is about to exit
+        check_id = _command_check_id(instance)
+        check = {"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _RESTART_TTL}
+        api.agent.register_check(check | {"Status": PASSING})
+        api.agent.update_check(check_id, PASSING, failure)
 
 
 def clear_failure(api: ApiClient, instance: str) -> None:

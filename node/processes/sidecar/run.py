@@ -16,8 +16,9 @@ import msgspec
 
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
+from node.host.network_identity import network_identity
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
-from node.processes.sidecar.app_checks import clear_failure, keep_passing, report_failure
+from node.processes.sidecar.app_checks import clear_failure, keep_passing, report_failure, report_server_failure
 from node.processes.sidecar.app_process import wait_for_app_exit
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.plan import SidecarPlan
@@ -131,6 +132,7 @@ class Runner:
             replaces=self.replaces,
             shared=self.plan.shared,
             wraps_app=self.plan.wraps_app,
+            network=network_identity(),
             namespace_flags=namespace.settings.flags() if namespace else None,
             app_error=lambda: namespace.error if namespace else "",
         )
@@ -332,9 +334,10 @@ class Runner:
             ready.cancel()
 
     async def command_failed(self, failure: str) -> None:
-        """Report the failure of the app's command. If the app has a port, its own check does that."""
-        if not (self.plan.app_port or self.plan.deregister_app):
-            await self._update_command_check(partial(report_failure, failure=failure))
+        """Report the failure of the app's command, unless its instance is about to be deregistered."""
+        if not self.plan.deregister_app:
+            report = report_server_failure if self.plan.app_port else report_failure
+            await self._update_command_check(partial(report, failure=failure))
 
     async def _update_command_check(self, update: Callable[[ApiClient, str], None]) -> None:
         try:

@@ -31,7 +31,7 @@ class App:
         self.state = state
         self.status = CRITICAL
         self.probed_at: list[float] = []
-        definition = CheckDefinition(check_id="c", tcp="127.0.0.1:1", interval=INTERVAL_S, **fields)
+        definition = CheckDefinition(check_id="c", **{"tcp": "127.0.0.1:1", "interval": INTERVAL_S, **fields})
         self.runner = CheckRunner(definition, self._probe, self._report)
 
     async def _probe(self) -> CheckResult:
@@ -105,6 +105,32 @@ async def test_a_rerun_starts_at_once_and_short_pauses_follow() -> None:
         await asyncio.sleep(1)
         assert await app.change(PASSING, PASSING) < 0.3
         assert await app.shortest_pause_s() >= SHORTEST_INTERVAL_S
+
+
+SCRIPT = {"tcp": "", "args": ("expensive",)}
+
+
+@pytest.mark.parametrize(("fields", "runs"), [(SCRIPT, 1), ({}, 3)])
+@in_virtual_time
+async def test_a_failing_hourly_check_is_not_repeated_quickly(fields: dict[str, Any], runs: int) -> None:
+    async with checked(CRITICAL, interval=3600.0, **fields) as app:
+        app.probed_at.clear()
+        app.runner.rerun()
+        await asyncio.sleep(30)
+        assert len(app.probed_at) == runs
+
+
+@pytest.mark.parametrize("interval_s", [10.0, 300.0, 3600.0])
+@in_virtual_time
+async def test_a_script_is_repeated_only_a_few_times_but_sooner_than_its_interval(interval_s: float) -> None:
+    async with checked(CRITICAL, interval=interval_s, **SCRIPT) as app:
+        app.probed_at.clear()
+        app.runner.rerun()
+        await asyncio.sleep(interval_s)
+        assert len(app.probed_at) <= 8
+        app.runner.rerun()
+        await asyncio.sleep(0.01)
+        assert await app.change(PASSING, PASSING) < interval_s / 100 + 0.1
 
 
 @in_virtual_time

@@ -9,7 +9,7 @@ import pytest
 from node.processes.sidecar.agent_stream import run_check
 from proxy.control import probes
 from proxy.control.probes import Prober
-from raftstate.model.proxy.sidecar import ProbeRequest
+from raftstate.model.proxy.sidecar import ProbeRequest, ProbeResult
 from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 
@@ -24,11 +24,11 @@ async def test_the_report_follows_the_start_or_the_end_of_the_wait(
     loop = asyncio.get_running_loop()
     began = loop.time()
 
-    async def has_app_started(*_: object) -> bool:
-        return loop.time() - began >= listens_at_s
+    async def probe_app(*_: object) -> ProbeResult:
+        return ProbeResult("" if loop.time() - began >= listens_at_s else "app-down")
 
     monkeypatch.setattr(probes, "time", loop_clock())
-    monkeypatch.setattr(probes, "has_app_started", has_app_started)
+    monkeypatch.setattr(probes, "probe_app", probe_app)
     prober, reported = Prober(None, run_check), asyncio.Event()
     prober.on_outcome = reported.set
     prober.start([ProbeRequest("id", (), app=True, wait_s=wait_s)])

@@ -1,0 +1,260 @@
+"""The check ``App listening``, which the agent gives to an instance with a port, a sidecar and no check of its own.
+
+It appears once the app has listened, and tests the address that the sidecar dials. If that is in the agent's network
+namespace, the agent probes it, also after the sidecar has exited. Otherwise only a connected built-in sidecar can.
+While nobody can probe, the check keeps its last result.
+
+The check is no part of the instance's registration. It is saved separately, in a file that release 0.14.0 ignores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.agent.checks.outage import INTERVAL_S, Outage
+from node.agent.local import Item, LocalCheck, LocalState, Owner
+from node.agent.registrations import REBOOTED_OUTPUT
+from node.agent.store import AgentStore, AppTarget, SavedAppCheck
+from node.agent.streams.connected import AppAccess, ConnectedSidecar
+from node.agent.streams.manager import SidecarStreams
+from node.agent.streams.probes import PROBE_WAIT_S
+from node.config.definitions.services_and_checks import CheckDefinition
+from node.jobs import AgentJob
+from node.tasks import Tasks, wait_for_event
+from proxy.net.jobs import rounds
+from proxy.net.proc import has_udp_server
+from proxy.net.reachable import accepts_connections
+from raftstate.model.rows.app_check import APP_CHECK, APP_CHECK_PREFIX, SIDECAR_PROBES_NOTE, is_own_check, opts_out
+from raftstate.model.rows.catalog import CRITICAL, PASSING, ServiceInstance
+from raftstate.model.values.address import LOOPBACK, host_port
+
+log = logging.getLogger("lictor.agent.checks")
+
+
+@dataclass(slots=True)
+class _Watch:
+    """One instance whose app is probed, or has the check."""
+
+    target: AppTarget
+    sidecar: ConnectedSidecar | None = None
+    saved: SavedAppCheck | None = None
+    """None while there is no check."""
+    task: asyncio.Task[None] | None = None
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class AppChecks:
+    """Adds, runs and removes the check of each instance, as its registration and its sidecar change."""
+
+    def __init__(self, local: LocalState, streams: SidecarStreams, store: AgentStore) -> None:
+        self._local = local
+        self._streams = streams
+        self._store = store
+        self._tasks = Tasks("app checks")
+        self._watches: dict[str, _Watch] = {}
+        """By instance."""
+        self._check_services: dict[str, str] = {}
+        """Each check's service, which cannot be looked up once the check is removed."""
+        self._due: set[str] = set()
+        self._context = copy_context()
+        """The agent's own, so that no write is attributed to the request that has caused an update."""
+        self._is_running = False
+
+    def start(self, saved_checks: Sequence[SavedAppCheck], *, has_rebooted: bool) -> None:
+        """Restore the checks of the previous agent process, and follow the local state from now on."""
+        self._context = copy_context()
+        self._is_running = True
+        self._check_services = {id: check.row.service_id for id, check in self._local.checks.items()}
+        self._local.listen(self._changed)
+        for saved in saved_checks:
+            watch = self._watches[saved.instance] = _Watch(saved.target, saved=saved)
+            if self._is_wanted(saved.instance):
+                self._publish(saved.instance, watch, is_listening=saved.is_listening and not has_rebooted)
+                if has_rebooted:
+                    self._local.discard_result(self._local.checks[APP_CHECK_PREFIX + saved.instance], REBOOTED_OUTPUT)
+            self._update(saved.instance)
+
+    async def stop(self) -> None:
+        """Stop probing. The checks keep their results."""
+        self._is_running = False
+        await self._tasks.close()
+
+    def probe_now(self, instance: str) -> None:
+        """End the pause before an app's next probe."""
+        if (watch := self._watches.get(instance)) is not None:
+            watch.wake.set()
+
+    def _changed(self, item: Item) -> None:
+        kind, service_id = item
+        if kind == "check":
+            check_id = service_id
+            service_id = self._check_services.pop(check_id, "")
+            if (check := self._local.checks.get(check_id)) is not None:
+                service_id = self._check_services[check_id] = check.row.service_id
+        service = self._local.services.get(service_id)
+        proxy = service.row.proxy if service is not None else None
+        self._schedule_update(proxy.destination_service_id if proxy is not None else service_id)
+
+    def _schedule_update(self, instance: str) -> None:
+        """A registration makes several changes, and the states between them do not count."""
+        if not self._due:
+            asyncio.get_running_loop().call_soon(self._update_due, context=self._context)
+        self._due.add(instance)
+
+    def _update_due(self) -> None:
+        instances, self._due = self._due, set()
+        if self._is_running:
+            for instance in sorted(instances):
+                self._update(instance)
+
+    def _update(self, instance: str) -> None:
+        watch = self._watches.get(instance)
+        is_wanted = self._is_wanted(instance)
+        sidecar = self._streams.serving(instance) if is_wanted else None
+        target = self._target(instance, sidecar, watch) if is_wanted else None
+        if target is None:
+            self._end(instance)
+            return
+        if watch is None:
+            watch = self._watches[instance] = _Watch(target)
+        elif watch.task is not None and watch.target == target and watch.sidecar is sidecar:
+            return
+        if watch.task is not None:
+            watch.task.cancel()
+        watch.target = target
+        watch.sidecar = sidecar
+        if watch.saved is not None and watch.saved.target != target:
+            self._publish(instance, watch, is_listening=watch.saved.is_listening)
+        watch.task = self._tasks.start_job(AgentJob.HEALTH_CHECK, partial(self._run, instance, watch))
+
+    def _is_wanted(self, instance: str) -> bool:
+        """Whether an instance's registration qualifies for the check."""
+        app = self._local.services.get(instance)
+        if app is None or app.row.kind or not app.row.port or opts_out(app.row.meta):
+            return False
+        if APP_CHECK_PREFIX + instance in self._local.checks and self._check(instance) is None:
+            return False  # someone has registered a check with that ID
+        others = (check.row for check in self._local.checks_of(instance) if check.owner is not Owner.AGENT)
+        return not any(is_own_check(row.check_id, row.name) for row in others)
+
+    def _check(self, instance: str) -> LocalCheck | None:
+        check = self._local.checks.get(APP_CHECK_PREFIX + instance)
+        return check if check is not None and check.owner is Owner.AGENT else None
+
+    def _target(self, instance: str, sidecar: ConnectedSidecar | None, watch: _Watch | None) -> AppTarget | None:
+        """Return where the app should listen; None if the instance must not have the check."""
+        app = self._local.services[instance].row
+        if watch is not None and self._check(instance) is None and watch.saved is not None:
+            self._remove_check(instance, watch)  # it was deregistered, and returns only once the app listens
+        if sidecar is not None:
+            return _dialed_by(sidecar, app)
+        if watch is None or watch.saved is None:
+            return None
+        return _without_sidecar(watch.target, app)
+
+    def _end(self, instance: str) -> None:
+        if (watch := self._watches.pop(instance, None)) is not None:
+            if watch.task is not None:
+                watch.task.cancel()
+            self._remove_check(instance, watch)
+
+    def _remove_check(self, instance: str, watch: _Watch) -> None:
+        if watch.saved is not None:
+            watch.saved = None
+            self._store.forget_soon(SavedAppCheck, instance)
+        if self._check(instance) is not None:
+            self._local.drop_check(APP_CHECK_PREFIX + instance)
+
+    async def _run(self, instance: str, watch: _Watch) -> None:
+        """Probe the app until cancelled, if anyone can."""
+        loop = asyncio.get_running_loop()
+        outage = Outage()
+        for _ in rounds():
+            watch.wake.clear()
+            started_at = loop.time()
+            is_listening = await self._probe(watch)
+            is_down = outage.record(is_listening, started_at, loop.time())
+            if watch.sidecar is not None and not self._streams.pid_of(watch.sidecar.id):
+                self._schedule_update(instance)  # the end of a drain changes no check
+            if instance in self._due:
+                await asyncio.sleep(0)  # the update may cancel this task
+            was_listening = watch.saved is not None and watch.saved.is_listening
+            if is_listening and not was_listening:
+                self._publish(instance, watch, is_listening=True)
+            elif is_down and was_listening:
+                self._report_down(instance, watch)
+            await wait_for_event(watch.wake, outage.pause_s(loop.time()) if watch.saved else INTERVAL_S)
+
+    async def _probe(self, watch: _Watch) -> bool | None:
+        """Whether the app listens; None if that is not known."""
+        target = watch.target
+        if target.is_local:
+            return await accepts_connections([(target.address, port) for port in target.ports])
+        if watch.sidecar is not None and not watch.sidecar.unresponsive:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PROBE_WAIT_S):
+                    for result in await self._streams.probes.request(watch.sidecar, app=True):
+                        return None if result.text else not result.cause
+        return None
+
+    def _report_down(self, instance: str, watch: _Watch) -> None:
+        if watch.target.is_local and has_udp_server(watch.target.ports):
+            self._remove_check(instance, watch)  # the app serves UDP, so another program had listened
+        else:
+            self._publish(instance, watch, is_listening=False)
+
+    def _publish(self, instance: str, watch: _Watch, *, is_listening: bool) -> None:
+        """Add or update the check, and save it."""
+        target = watch.target
+        addresses = [host_port(target.address, port) for port in target.ports]
+        definition = CheckDefinition(
+            check_id=APP_CHECK_PREFIX + instance,
+            name=APP_CHECK,
+            notes="" if target.is_local else SIDECAR_PROBES_NOTE,
+            service_id=instance,
+            status=PASSING,
+            tcp=addresses[0],
+            interval=INTERVAL_S,
+        )
+        check = self._local.put_check(definition, standalone=True, owner=Owner.AGENT)
+        check.pending_since = None
+        status = PASSING if is_listening else CRITICAL
+        output = f"TCP connect {', '.join(addresses)}: {'Success' if is_listening else 'connection refused'}"
+        if self._local.set_result(definition.check_id, status, output, asyncio.get_running_loop().time()):
+            log.info("check %s is now %s", definition.check_id, status)
+        saved = SavedAppCheck(instance, target, is_listening)
+        if saved != watch.saved:
+            watch.saved = saved
+            self._store.save_soon(instance, saved)
+
+
+def _dialed_by(sidecar: ConnectedSidecar, app: ServiceInstance) -> AppTarget | None:
+    """Return where a connected sidecar dials its app; None if it does not, or if nobody can probe there."""
+    proxy = sidecar.feed.proxy.settings
+    if sidecar.app_access is AppAccess.NONE or not proxy.app_ports:
+        return None
+    return AppTarget(
+        address=proxy.local_service_address or LOOPBACK,
+        ports=proxy.app_ports,
+        is_local=sidecar.app_access is AppAccess.AGENT,
+        registered_address=app.address,
+        registered_ports=tuple(sorted(app.port_numbers)),
+    )
+
+
+def _without_sidecar(target: AppTarget, app: ServiceInstance) -> AppTarget | None:
+    """Follow the registration of an instance whose sidecar is gone. Return None if the app may be anywhere now."""
+    ports = tuple(sorted(app.port_numbers))
+    if app.address != target.registered_address:
+        return None
+    if ports == target.registered_ports:
+        return target
+    return replace(target, ports=ports, registered_ports=ports) if target.is_local else None
