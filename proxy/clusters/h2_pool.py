@@ -77,7 +77,7 @@ class Http2Pool(Http2Source):
     def available_connection(self, key: Key) -> Http2UpstreamConnection | None:
         """Return a connection that can open a stream."""
         for connection in reversed(self._connections.get(key, ())):
-            if is_retiring(connection.endpoint.channel):
+            if is_retiring(connection.endpoint.channel) or connection.has_many_resets:
                 self._retire(key, connection)
                 return self.available_connection(key)
             if connection.accepts_requests and is_responsive(connection.endpoint.channel):
@@ -99,7 +99,8 @@ class Http2Pool(Http2Source):
 
     def _connection_on(self, session: MuxSession, key: Key) -> Http2UpstreamConnection | None:
         for connection in self._connections.get(key, ()):
-            if is_on(connection.endpoint.channel, session) and connection.accepts_requests:
+            is_usable = connection.accepts_requests and not connection.has_many_resets
+            if is_usable and is_on(connection.endpoint.channel, session):
                 return connection
         return None
 

@@ -15,6 +15,7 @@ HEADER_COUNT_ALLOWANCE: Final = 16
 A message that the previous proxy accepted must be accepted here too.
 """
 HEAD_BYTES_ALLOWANCE: Final = 4096
+RESETS_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +52,10 @@ class HttpOptions:
     """The same after a request with a body. The app may still be reading it from buffers that no proxy can see."""
     streams_max: int = 128
     """HTTP/2: maximum concurrent streams per connection."""
-    resets_max: int = 200
+    resets_max: int = RESETS_MAX
     """HTTP/2: a client is disconnected once it has reset more than this many streams, and more than half of those it
-    opened (CVE-2023-44487). Cancelling a stream that has a response, or is a second old, does not count."""
+    opened (CVE-2023-44487). Cancelling a stream that has a response, or is a second old, does not count, and
+    `proxy.http.h2.flood_guard.RESETS_PER_S` are forgiven."""
     idle_frames_max: int = 0
     """HTTP/2: frames without headers or data that a client may send in ten seconds. 0 means unlimited.
 

@@ -131,6 +131,46 @@ async def test_cancelling_established_streams_spares_the_others(direction: str, 
 
 
 @both
+@in_virtual_time
+async def test_steady_cancellations_are_forgiven_but_earn_no_credit(direction: str) -> None:
+    async with attacked(direction) as v:
+        v.send(v.requests(1))
+        most = v.side.options.resets_max
+        for _ in range(3 * most):
+            stream = v._next
+            v.send(v.requests(1))
+            v.connection._guard._last_reset_at -= 0.015
+            v.send(frame(3, 0, stream, RESET))
+        assert (v.client.codes, v.under_way) == ([], 1)
+        v.connection._guard._last_reset_at -= 3600
+        passed = v.far.frames[1]
+        v.send(v.requests(20 * most, after=RESET))
+        assert v.client.codes == [ErrorCodes.ENHANCE_YOUR_CALM]
+        assert v.far.frames[1] - passed <= most + 1
+
+
+@both
+@in_virtual_time
+async def test_faster_cancellations_let_open_streams_finish_but_no_more_start(direction: str) -> None:
+    async with attacked(direction) as v:
+        v.send(v.requests(1))
+        for _ in range(20 * v.side.options.resets_max):
+            stream = v._next
+            v.send(v.requests(1))
+            v.connection._exchanges[stream].started -= 0.1
+            v.send(frame(3, 0, stream, RESET))
+            if v.client.codes:
+                break
+        assert (v.client.codes, v.client.over, v.under_way) == ([ErrorCodes.NO_ERROR], False, 1)
+        passed = v.far.frames[1]
+        v.send(v.requests(1))
+        assert v.client.resets[-1] == (v._next - 2, ErrorCodes.REFUSED_STREAM)
+        v.send(v.requests(v.side.options.streams_max, after=RESET))
+        assert v.client.codes[-1] == ErrorCodes.ENHANCE_YOUR_CALM, "a client that ignores the GOAWAY"
+        assert v.far.frames[1] == passed
+
+
+@both
 @pytest.mark.parametrize("piece", [0, 100, 16384])
 @in_virtual_time
 async def test_endless_header_block(direction: str, piece: int) -> None:

@@ -46,6 +46,7 @@ GOAWAY_RETRIES_MAX: Final = 8
 Some servers close each connection after a few requests, and reject everything in flight at that moment. Under load,
 that can happen to the same request several times.
 """
+_RESETS_TOO_MANY: Final = "resets too many of its streams"
 
 
 class Http2Connection(StreamRelay):
@@ -71,6 +72,8 @@ class Http2Connection(StreamRelay):
         """The client was asked to open no more streams; the connection closes when its last stream ends."""
         self._drain_acknowledged = False
         """The client has acknowledged the drain, so any further streams are refused."""
+        self._refusals_left = -1
+        """After too many cancellations: how many more streams are refused before the client is disconnected."""
         self._done = False
         self.deadline = self._idle_deadline()
         endpoint.channel = client.channel
@@ -244,6 +247,7 @@ class Http2Connection(StreamRelay):
         if exchange is None and (not event.text or event.stream_id in self._responded_early):
             return  # we already responded, and curl then ends its upload short of the Content-Length
         is_suspicious = exchange is None or bool(event.text) or not self._is_established(exchange)
+        has_waited = exchange is not None and self.now > exchange.started
         if event.text:
             self._manager.burst_log.warning(f"rejected a request from {self.client.name}: {event.text}")
         if exchange is not None:
@@ -259,14 +263,27 @@ class Http2Connection(StreamRelay):
             if event.code == ErrorCodes.ENHANCE_YOUR_CALM and self._manager.options.head_bytes_max < HEAD_BYTES_MAX:
                 exchange.local_reply = LocalReply(431, HEADER_LIMIT, event.text)  # counted, but sent as a reset
             self._record_abort(exchange, MALFORMED)
-        if is_suspicious and self._guard.record_reset():
-            self._terminate_abusive("resets too many of its streams")
+        if is_suspicious and self._guard.record_reset(self.now):
+            if not event.text and (self._refusals_left >= 0 or (has_waited and self._exchanges)):
+                self._stop_accepting()
+            else:
+                self._terminate_abusive(_RESETS_TOO_MANY)
+
+    def _stop_accepting(self) -> None:
+        """Let the open streams finish, but pass on no more. The client may be a proxy whose callers cancel a lot."""
+        if self._refusals_left < 0:
+            self._refusals_left = min(self._options.streams_max, self._options.resets_max)
+            self._manager.burst_log.warning(f"{self.client.name} {_RESETS_TOO_MANY}; it must use a new connection")
+            self.drain()
 
     def _is_established(self, exchange: StreamExchange) -> bool:
         """Whether the client has waited for a response. Cancellation is the usual end of such a streaming call."""
         return exchange.status != 0 or self.now - exchange.started >= RAPID_RESET_S
 
     def _start_request(self, event: RequestReceived) -> None:
+        if self._refusals_left >= 0:
+            self._refuse_after_resets(event.stream_id)
+            return
         self._guard.stream_opened()
         if not self._exchanges:
             self.deadline = NEVER
@@ -295,6 +312,13 @@ class Http2Connection(StreamRelay):
             pipeline.wait(exchange, verdict, self._resume)
         else:
             self._reply(exchange, verdict)
+
+    def _refuse_after_resets(self, stream_id: int) -> None:
+        if self._refusals_left == 0:
+            self._terminate_abusive(_RESETS_TOO_MANY)
+            return
+        self._refusals_left -= 1
+        self._endpoint.reset(stream_id, ErrorCodes.REFUSED_STREAM)
 
     def _select_pipeline(self, exchange: Exchange) -> Pipeline:
         """Return the pipeline for a new request."""

@@ -251,6 +251,34 @@ async def test_a_client_that_resets_streams_rapidly_is_disconnected(
         assert "resets too many of its streams" in caplog.text
 
 
+@pytest.mark.parametrize("how", ["cancel", "deadline", "reset at once"])
+async def test_cancelled_calls_cut_no_other_call(how: str, caplog: pytest.LogCaptureFixture) -> None:
+    async with stage("b1") as s, s.channel() as channel:
+        stream = channel.stream_stream(BOTH)()
+        await stream.write(b"x")
+        assert await stream.read() == b"b1x"
+        reader, writer = await s.client.dial()
+        raw = Raw(reader, writer)
+        for _ in range(12):
+            if how == "reset at once":
+                for _ in range(50):
+                    raw.conn.reset_stream(raw.request())
+                await raw.next(h2.events.ResponseReceived, raw.request(path="no-slash"))
+                continue
+            calls = [channel.unary_unary(HANG)(b"", timeout=0.1 if how == "deadline" else None) for _ in range(50)]
+            if how == "cancel":
+                await eventually(lambda: s.leases() == 51)
+                for call in calls:
+                    call.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)
+            await eventually(lambda: s.leases() == 1)
+        await stream.write(b"y")
+        assert await stream.read() == b"b1y"
+        assert "resets too many" not in caplog.text, "the caller has changed to another connection in time"
+        stream.cancel()
+        await hang_up(writer)
+
+
 async def test_excess_streams_and_malformed_requests_are_rejected() -> None:
     async with stage("b1") as s:
         reader, writer = await s.client.dial()
