@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel
@@ -39,6 +40,7 @@ class HttpAppConnection(SocketChannel):
         """See :attr:`proxy.http.client.Client.dialed`."""
         self.dialed_port = 0
         """The number that a transparent app dialed, if that has selected the service's default port."""
+        self.opened_at = monotonic()
         self._telemetry = telemetry
         self._connections = connections
         self._serve_http = serve_http
@@ -69,6 +71,9 @@ class HttpAppConnection(SocketChannel):
         self._stats.active -= 1
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
+        silent_clients = self._telemetry.silent_clients
+        if not silent_clients.has_sent:
+            silent_clients.record(self.received, monotonic() - self.opened_at)
         self._connections.discard(self)
         self._codec = None  # break the reference cycle
         if self.on_close is not None:

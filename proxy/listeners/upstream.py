@@ -38,6 +38,7 @@ from proxy.router.tcp import AppConnection, ClientConnection, TcpCall, TcpCalls
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.request_history import RequestHistory
+from proxy.telemetry.silent_clients import SilentClients
 from proxy.telemetry.upstream import UpstreamTelemetry
 from raftstate.model.proxy.observations import APP_CLIENT_ERROR, APP_REGRESSION
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
@@ -104,6 +105,8 @@ class Upstream:
         self.configure_http()
         if was_http and router.protocol not in HTTP_PROTOCOLS:
             self._retire_http_connections()
+        if was_http != (router.protocol in HTTP_PROTOCOLS):
+            router.telemetry.silent_clients = SilentClients()
         router.limits_changed()
         if spec is not None and (
             before is None or (before.ports, before.target_ports) != (spec.ports, spec.target_ports)
@@ -308,6 +311,16 @@ class Upstream:
             pools.tick(now)
         self.router.check_queues()
         self._check_stalls()
+        self._check_silent_clients()
+
+    def _check_silent_clients(self) -> None:
+        silent_clients = self.router.telemetry.silent_clients
+        is_gateway = self.spec is None or self.spec.listener is not None
+        if silent_clients.has_sent or is_gateway or self.router.protocol not in HTTP_PROTOCOLS:
+            return
+        now = time.monotonic()
+        connections = (item for item in self.connections if isinstance(item, HttpAppConnection))
+        silent_clients.tick(((item.received, now - item.opened_at) for item in connections), time.time())
 
     def _check_stalls(self) -> None:
         """Look for a stalled call, unless other calls have ended since the last tick."""

@@ -16,6 +16,7 @@ from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
 from proxy.telemetry.served_traffic import ServedTraffic
+from proxy.telemetry.silent_clients import SilentClients
 from proxy.telemetry.tcp_outcomes import Ending, failure_of
 from raftstate.model.proxy import observations
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
@@ -43,6 +44,7 @@ class UpstreamTelemetry:
         self._unserved, self._denied = FailureLog(), FailureLog()
         self._dropped, self._queues = FailureLog(), FailureLog()
         self._stalls = FailureLog()
+        self.silent_clients = SilentClients()
         self._queue_checks = 0
         self._port_totals: Sequence[Callable[[], int]] = ()
         self._port_offset = 0
@@ -190,6 +192,7 @@ class UpstreamTelemetry:
         yield from self._denied.streaks(self.stats.total, now, *labels, self._name)
         yield from self._queues.streaks(self._queue_checks, now, *labels, self._name)
         yield from self._stalls.streaks(self._queue_checks, now, *labels, self._name)
+        yield from self.silent_clients.streaks(now, source, service, self._name)
         for streak in requests.streaks(request_count, now, *labels, self._name):
             yield replace(streak, destination=service) if streak.destination == self._spec.service else streak
 

@@ -36,6 +36,8 @@ SOMETIMES_NORMAL = frozenset({CLOSED_EARLY, INTERRUPTED, UNFINISHED, RELAYED_CLI
 """Some applications always behave like this, so a proxy reports such a streak only if it is unusual."""
 STALLED = "stalled"
 """The reason code of a second during which a call kept waiting for a response that used to be prompt."""
+NO_REQUEST_SENT = "no-request"
+"""The origin of `STALLED` if the caller has connected to an HTTP upstream, but has never sent anything to it."""
 APP_CLIENT_ERROR = "app-client-error"
 """The reason code of a 4xx response, or a gRPC client error, from the application."""
 APP_REGRESSION = "app-regression"

@@ -157,6 +157,44 @@ async def test_what_an_application_has_always_done_is_no_failure(mesh: SmallMesh
         assert not {item.reason for item in failures} & {"closed-early", "interrupted"}
 
 
+@pytest.mark.parametrize("patience_s", [IMPATIENT_S, 3 * PATIENCE_S])
+async def test_a_database_behind_an_http_default_is_a_warning(mesh: SmallMesh, patience_s: float) -> None:
+    async with orders_in(mesh, "greeting") as orders:
+        await poll(orders.call)
+        await mesh.write(
+            {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+            {"Kind": "service-defaults", "Name": "orders"},
+        )
+        await poll(lambda: orders.call(1.0), lambda has_response: not has_response)
+
+        async def keep_calling() -> None:
+            while True:
+                await orders.call(patience_s)
+
+        calls = asyncio.ensure_future(keep_calling())
+        try:
+            finding = await mesh.problem("till connects to orders but has sent no request.*proxy-defaults global")
+            assert finding["Code"] == "no-request-sent"
+            assert (await mesh.status())["Healthy"], "it is only a warning"
+            _, output = await mesh.lictor("why", "till", "orders")
+            assert "proxy-defaults global" in " ".join(output.split())
+            assert "nothing is blocking" not in output
+        finally:
+            calls.cancel()
+            await asyncio.gather(calls, return_exceptions=True)
+        await mesh.write({"Kind": "service-defaults", "Name": "orders", "Protocol": "tcp"})
+        await mesh.healthy()
+
+
+async def test_a_pool_that_connects_in_advance_is_harmless_after_its_first_request(mesh: SmallMesh) -> None:
+    async with orders_in(mesh, "http") as orders:
+        _, idle = await asyncio.open_connection("127.0.0.1", orders.upstream_port)
+        await mesh.problem("till connects to orders but has sent no request")
+        await poll(orders.call)
+        await mesh.healthy()
+        idle.close()
+
+
 async def test_an_upstream_that_moves_under_traffic_is_reported_until_its_new_port_is_used(mesh: SmallMesh) -> None:
     mesh.patch.setattr("proxy.listeners.port_history._Activity.is_steady", lambda *_: True)
     (port,) = free_ports(1)

@@ -454,6 +454,13 @@ CALLS_MAY_FAIL = Code(
     "unless the clients expect that, check the log of {service}",
     explained_by=[*_UNANSWERED, (CALLS, [NO_RESPONSE, NO_REMOTE_RESPONSE, CALLS_ABORTED, CALLS_FAIL, STREAM_CUT])],
 )
+NO_REQUEST_SENT = Code(
+    "no-request-sent", "protocol", WARNING,
+    "{source} connects to {service} but has sent no request, so its calls hang if it waits for the server to speak "
+    "first, as in the protocols of MySQL and SMTP: the sidecar expects HTTP{declared}",
+    'if {service} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it. Port probes and idle '
+    "connection pools look the same, and are harmless",
+)
 UNROUTED_CALLS_FAIL = Code(
     "unrouted-calls-failing", "failures", STOPPED, CALLS_FAIL.text, "check the log of {service}",
     explained_by=[*_STREAK, (OBJECT, _NAMED_STREAKS)], is_vague=True,

@@ -38,6 +38,7 @@ from raftstate.model.proxy.observations import (
     INBOUND,
     INGRESS,
     INTERRUPTED,
+    NO_REQUEST_SENT,
     OUTBOUND,
     QUEUED,
     RELAYED_CLIENT_ERROR,
@@ -114,6 +115,8 @@ def streak_findings(evidence: Evidence) -> Iterator[Finding]:
         is_client_error = streak.direction == INGRESS or streak.reason == APP_CLIENT_ERROR
         if denial := _remote_denial(evidence, streak):
             yield denial
+        elif streak.origin == NO_REQUEST_SENT:
+            yield from _silent_caller(evidence, streak)
         elif streak.reason in _UNCERTAIN:
             yield codes.CALLS_MAY_FAIL(
                 rate=0.0,
@@ -126,6 +129,23 @@ def streak_findings(evidence: Evidence) -> Iterator[Finding]:
         elif streak.reason in _NOTED or (is_client_error and 2 * streak.count > streak.attempts):
             outcome = _NOTED.get(streak.reason, "are rejected")
             yield codes.CLIENT_ERRORS(outcome=outcome, **_described(evidence, streak))
+
+
+def _silent_caller(evidence: Evidence, streak: FailureStreak) -> Iterator[Finding]:
+    """Describe a caller that only connects, unless its other instances or workers make calls."""
+    pairs = (pair for pair in evidence.pairs_from.get(streak.source, ()) if pair.destination == streak.destination)
+    if not any(pair.last_call > streak.since + SAME_FAILURES_S for pair in pairs):
+        yield codes.NO_REQUEST_SENT(
+            streak=streak,
+            source=streak.source,
+            service=streak.destination,
+            declared=_declared_in(evidence, streak.destination),
+        )
+
+
+def _declared_in(evidence: Evidence, service: str) -> str:
+    kind, name = evidence.routing.protocol_entry(service)
+    return kind and f"; the protocol is set in {kind} {name}"
 
 
 def _attributed_to_envoy(evidence: Evidence, streak: FailureStreak) -> FailureStreak:
@@ -312,9 +332,8 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
         case = Case.BAD_REQUEST if streak.status == 400 else Case.USUAL
         return codes.APP_REJECTS, {"case": case, "origin": origin, "before": before}
     if is_malformed and streak.direction != INGRESS:
-        kind, name = routing.protocol_entry(destination)
         code = codes.UNEXPECTED_TLS if reason == local_reply.UNEXPECTED_TLS.code else codes.NOT_HTTP
-        return code, {"declared": kind and f"; the protocol is set in {kind} {name}"}
+        return code, {"declared": _declared_in(evidence, destination)}
     if is_malformed and destination:
         return codes.NOT_FORWARDABLE, {}
     if is_malformed or streak.origin == HANDSHAKE:
