@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from cli.terminal.output import name_list
+from node.version import version_numbers
 
 if TYPE_CHECKING:
     from node.api.client.results import MemberRow
@@ -16,11 +16,6 @@ UNKNOWN = "unknown"
 ALIVE = 1
 LEFT = 3
 """Values of a member's ``Status``."""
-
-
-def version_numbers(version: str) -> tuple[int, ...]:
-    """Return the numbers of a version; zeros if it is unknown."""
-    return (*map(int, re.findall(r"\d+", version)), 0, 0, 0)[:3]
 
 
 def version_of(member: MemberRow) -> str:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from proxy.control.older_agents import compatible_counts
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.draining import OpenCalls
@@ -116,8 +115,7 @@ class TrafficReports:
         if self._watch is None or now < self._due_at:
             return None
         report = self._sidecar.report()
-        all_counts = [compatible_counts(counts, self._watch) for counts in report.traffic]
-        changed = self._changed_counts(all_counts)
+        changed = self._changed_counts(report.traffic)
         return SidecarTraffic(
             self._since,
             tuple(counts for counts in changed if not counts.destination),

@@ -12,8 +12,6 @@ from proxy.transparent.errors import NamespaceError
 from proxy.transparent.settings import NamespaceSettings
 
 KEEPER_MODULE = "proxy.transparent.keeper"
-_KEEPER_MODULES = (KEEPER_MODULE, "cli.transparent.keeper")
-"""A keeper outlives hot restarts, so it may have the name that it had up to 0.5.0."""
 
 
 @dataclass(frozen=True)
@@ -21,7 +19,6 @@ class RunningApp:
     """An instance that runs under ``lictor connect -transparent``. Any user can claim any name."""
 
     service: str
-    """Like the ID, it is empty if 0.4.0 has started the app."""
     service_id: str
     keeper_pid: int
     sidecar_pid: int
@@ -35,10 +32,9 @@ def running_apps() -> Iterator[RunningApp]:
     for pid in process_ids():
         with suppress(OSError, ValueError, TypeError):  # it has exited, or only looks like a keeper
             match process_strings(pid, "cmdline"):
-                case [_, _, "-m", module, _, settings, *names, ""] if module in _KEEPER_MODULES:
+                case [_, _, "-m", module, _, settings, service, service_id, ""] if module == KEEPER_MODULE:
                     if not NamespaceSettings(**json.loads(settings)).is_private:
                         continue
-                    service, service_id = names or ("", "")
                     status = process_status(pid)
                     parent, uid, gid = (int(status[key][0]) for key in ("PPid", "Uid", "Gid"))
                     groups = tuple(map(int, status["Groups"]))
@@ -47,14 +43,16 @@ def running_apps() -> Iterator[RunningApp]:
 
 def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0) -> RunningApp:
     """Return the one instance with this ID or service name that a user may enter. Raises UserFacingError."""
-    unnamed = ", ".join(str(app.sidecar_pid) for app in apps if not app.service_id and uid in (0, app.uid))
-    apps = [app for app in apps if app.service_id]
     named = [app for app in apps if name == app.service_id or name.lower() == app.service.lower()]
     named = [app for app in named if sidecar_pid in (0, app.sidecar_pid)]
     if not named:
         others = ", ".join(sorted({repr(app.service_id) for app in apps if uid in (0, app.uid)}))
         wanted = f"{name!r} with -pid {sidecar_pid}" if sidecar_pid else repr(name)
-        raise NamespaceError(_not_found_message(wanted, others, unnamed))
+        alternatives = f"; these do: {others}" if others else ""
+        raise NamespaceError(
+            f"no instance of {wanted} runs on this host under lictor connect -transparent{alternatives}. For a "
+            "container, use its engine's exec command"
+        )
     allowed = [app for app in named if uid in (0, app.uid)]
     if not allowed:
         raise NamespaceError(f"{name} belongs to user {named[0].uid}: run lictor exec as that user, or as root")
@@ -66,17 +64,3 @@ def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0
             f"{name} matches several instances on this host; select one with -pid: {', '.join(listed)}"
         )
     return allowed[0]
-
-
-def _not_found_message(wanted: str, others: str, unnamed_pids: str) -> str:
-    if unnamed_pids:
-        among = f" among {others}" if others else ""
-        return (
-            f"cannot find {wanted}{among}. If it is an app that 0.4.0 has started (pid {unnamed_pids}), restart its "
-            "sidecar; a reload is not enough"
-        )
-    alternatives = f"; these do: {others}" if others else ""
-    return (
-        f"no instance of {wanted} runs on this host under lictor connect -transparent{alternatives}. For a "
-        "container, use its engine's exec command"
-    )

@@ -46,8 +46,8 @@ class Init(msgspec.Struct, tag="begin"):
     The worker sends back each listening socket that it opens, with its name, and the name of each that it closes.
     """
     log_json: bool = False
-    own_fds: dict[str, int] | None = None
-    """The sockets that its predecessor has opened, by name. None if the parent, up to 0.13.0, keeps none."""
+    own_fds: dict[str, int] = {}
+    """The sockets that its predecessor has opened, by name."""
 
 
 class Configure(msgspec.Struct, tag="configure"):

@@ -134,8 +134,6 @@ class Worker:
 
 def _socket_store(init: Init) -> SocketStore:
     """Return a store whose sockets the parent keeps for this worker's successor."""
-    if init.own_fds is None:
-        return SocketStore()
     parents_names = {stored_name("upstream", name) for name in init.upstream_fds}
 
     def notify(name: str, sock: socket.socket | None = None) -> None:

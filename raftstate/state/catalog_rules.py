@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from raftstate.model.level_rules import Rules
+from raftstate.model.level_rules import Rules, rules_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import (
     KIND_CONNECT_PROXY,
@@ -50,7 +50,7 @@ def catalog_problem(rows: Iterable[Node | ServiceInstance | Check]) -> str:
                 case Node():
                     require_node(row)
                 case ServiceInstance():
-                    validated_service(row, LEVEL)
+                    validated_service(row, rules_at(LEVEL))
                 case Check():
                     require_check(row)
     except Refused as error:

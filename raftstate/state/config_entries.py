@@ -17,14 +17,13 @@ from raftstate.entries.checks import body_fields
 from raftstate.entries.kinds import kinds_at
 from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.plan import Plan
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import may_select_in_list
 from raftstate.model.values.listener_name import is_listener
 from raftstate.state import service_intentions
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry
 from raftstate.state.in_use import require_unused
-from raftstate.state.levels import has_default, level_of
+from raftstate.state.levels import level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.related_entries import related_entries
@@ -32,7 +31,7 @@ from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
-from raftstate.state.stored_names import NEW_DEFAULTS_KEY, find_entry, ignores_case
+from raftstate.state.stored_names import find_entry, ignores_case
 from raftstate.state.table import in_order
 
 
@@ -140,16 +139,6 @@ class StoredEntries:
         """Like `lookup`, for the stored row."""
         return find_entry(self._store, kind, name, self.watch.setdefault)
 
-    def with_filter_meaning(self, plan: Plan) -> Plan:
-        """Return a plan whose subsets have this cluster's meaning of negated filters."""
-        affected = [item for item in plan.targets.values() if item.subset and may_select_in_list(item.subset_filter)]
-        if not affected:
-            return plan
-        self.watch[NEW_DEFAULTS_KEY] = None
-        if not has_default(self._store, FILTER_ANY_ELEMENT):
-            return plan
-        return replace(plan, targets=plan.targets | {item.id: replace(item, any_element=True) for item in affected})
-
     def listing(self, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
         """Return the entries of a kind with their names."""
         self.watch["config-kind", kind] = None
@@ -176,7 +165,7 @@ def chain(store: Store, service: str, datacenter: str = "", cluster: str = "", p
         plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster, port=port)
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
-    plan = source.with_filter_meaning(plan)
+    plan = _with_any_element(plan)
     return store.result(plan, *source.watch)
 
 
@@ -184,7 +173,7 @@ def gateway_plan(store: Store, service: str, datacenter: str = "") -> ReadResult
     """The plan of a gateway's listener. Routes and nodes that have not changed are the same objects as before."""
     source = StoredEntries(store)
     plan = store.config_entries.listeners.plan(service, source, datacenter or datacenter_of(store))
-    plan = source.with_filter_meaning(plan)
+    plan = _with_any_element(plan)
     return store.result(plan, *source.watch)
 
 
@@ -216,3 +205,11 @@ def list_kind(store: Store, kind: str = "") -> ReadResult:
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows
     watch = ("config-kind", kind) if kind else ("config-all",)
     return store.result([_entry_response(store, row) for row in in_order(rows)], watch)
+
+
+def _with_any_element(plan: Plan) -> Plan:
+    """Set `Target.any_element` wherever it can matter."""
+    affected = [item for item in plan.targets.values() if item.subset and may_select_in_list(item.subset_filter)]
+    if not affected:
+        return plan
+    return replace(plan, targets=plan.targets | {item.id: replace(item, any_element=True) for item in affected})

@@ -13,7 +13,6 @@ from node.backend.acl.tokens import using_token
 from node.backend.interface import Backend
 from node.backend.protocol.wire import APPLY, QUERY, SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Refused
-from node.server.duties.periodic import TOKENS_REQUIRED_KEY
 from node.server.hosts.agent_reports import LaggingNodes
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
@@ -23,7 +22,6 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
 from tests.support.nodes.cluster import Cluster, cluster
-from tests.support.promises import eventually
 
 ACL = "acl_enabled = true\n[liveness]\nnode_ttl = '1s'\nheartbeat = '100ms'\n"
 OWN, OTHER = Node(node="client-1", address="127.0.0.1"), Node(node="client-2", address="127.0.0.2")
@@ -192,8 +190,6 @@ async def test_a_call_without_a_token_field_is_anonymous(tmp_path: Path) -> None
         for method, body in ((APPLY, write), (QUERY, read)):
             with pytest.raises(Refused, match="Permission denied"):
                 await connection.call(method, body, 5)
-        store = (await made.leader()).core.store
-        await eventually(lambda: TOKENS_REQUIRED_KEY in store().kv.rows)
 
 
 def test_all_servers_must_report_no_lagging_node_for_the_whole_quiet_period() -> None:

@@ -157,7 +157,7 @@ def test_malformed_service_names_are_refused(name: str) -> None:
         (Revocation("instance", "web-2"), False),
         (Revocation("serial", "web-1"), False),
         (Revocation("serial", "01", "web-1", node="client-1", service_id="web-1"), True),
-        (Revocation("serial", "01", "web-1", node="client-1", service_id="*"), True),
+        (Revocation("serial", "01", "web-1", node="client-1"), True),
         (Revocation("serial", "01", node="client-1", service_id="web-1"), True),
         (Revocation("serial", "01", "web-1", node="client-2", service_id="web-1"), False),
         (Revocation("serial", "01", "web-2", node="client-1", service_id="web-2"), False),

@@ -15,7 +15,7 @@ _SCHEME = "unix://"
 def reachable_xds_socket(api: ApiClient) -> str:
     """Return the socket's address for a child process; empty if there is none. Raises UserFacingError.
 
-    An agent of 0.13.0 serves none, although the file may be left from before a rollback.
+    The file may be left from an agent that served one.
     """
     if not api.address.startswith(_SCHEME):
         return ""

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cli.api.client import Api
-from cli.api.member_versions import ALIVE, LEFT, UNKNOWN, version_numbers, version_of
-from cli.commands.upgrade.changes import PREVIOUS_RELEASE
+from cli.api.member_versions import ALIVE, LEFT, UNKNOWN, version_of
 from cli.errors import CliError
 from cli.terminal.output import name_list
+from node.version import PREVIOUS_RELEASE, is_too_old
 
 _IF_GONE = "If those that have failed will not return, remove them with lictor force-leave. "
 _REMEDY = (
@@ -21,14 +21,10 @@ def require_previous_release(api: Api, since: str = "") -> None:
     A failed member counts too, because it may return.
     """
     requirement = f"a rolling upgrade needs {PREVIOUS_RELEASE} or later"
-    if since and _is_too_old(since):
+    if since and is_too_old(since):
         raise CliError(f"{requirement}, but -from names {since}. {_REMEDY}")
     members = [row for row in api.agent.members().rows() if row["Status"] != LEFT]
-    if old := [row for row in members if _is_too_old(version_of(row))]:
+    if old := [row for row in members if version_of(row) != UNKNOWN and is_too_old(version_of(row))]:
         names = name_list(sorted(f"{row['Name']} ({version_of(row)})" for row in old))
         if_gone = _IF_GONE if any(row["Status"] != ALIVE for row in old) else ""
         raise CliError(f"{requirement}, but these members are older: {names}. {if_gone}{_REMEDY}")
-
-
-def _is_too_old(version: str) -> bool:
-    return version != UNKNOWN and version_numbers(version) < version_numbers(PREVIOUS_RELEASE)

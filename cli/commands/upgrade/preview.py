@@ -5,11 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from cli.api.member_versions import version_numbers
-from cli.commands.upgrade.changes import NOTES, PREVIOUS_RELEASE, RULES
+from cli.commands.upgrade.changes import NOTES, RULES
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
-from node.version import LICTOR_VERSION
+from node.version import LICTOR_VERSION, PREVIOUS_RELEASE, version_numbers
 from raftstate.model.wire import Wire
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from cli.commands.upgrade.inventory import Inventory
 
@@ -18,15 +18,3 @@ class Affected(NamedTuple):
 
 
 Rule = Callable[[Inventory], Iterable[Affected]]
-
-
-def values(value: Any, path: str) -> Iterator[Any]:
-    """Yield the values at a path of keys, such as ``Rules.Filters.CORS``. It continues in each item of a list."""
-    key, _, rest = path.partition(".")
-    if isinstance(value, list):
-        for item in value:
-            yield from values(item, path)
-    elif not path:
-        yield value
-    elif isinstance(value, Mapping) and value.get(key) is not None:
-        yield from values(value[key], rest)

@@ -25,7 +25,6 @@ from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.mesh_gateway import GatewayCluster, MeshGateway, Route, instance_route, service_route
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import BadFilter
 from raftstate.model.values.name_case import name_key
 
@@ -46,7 +45,6 @@ class MeshGatewayBuilder(ConfigBuilder):
         self._clusters = view_set.acquire("mesh_gateway.clusters")
         self._servers = view_set.acquire("mesh_gateway.server_routes")
         self._resolvers = view_set.acquire("config.list", {"kind": SERVICE_RESOLVER.name})
-        self._new_defaults = view_set.acquire("config.new_defaults")
         self._instances: dict[str, View] = {}
         self._gateways: dict[str, View] = {}
         self._was_complete = False
@@ -64,8 +62,6 @@ class MeshGatewayBuilder(ConfigBuilder):
     def _routes(self, allow_unknown: bool) -> dict[str, Route] | None:
         if not all(view.is_loaded for view in (self._names, self._resolvers, self._revocations, self._servers)):
             return None
-        if not (self._new_defaults.is_loaded or allow_unknown):
-            return None
         self._watch(
             self._instances,
             self._names.row or (),
@@ -79,11 +75,10 @@ class MeshGatewayBuilder(ConfigBuilder):
         subsets = self._resolvers.memo("subsets", lambda: _subsets_by_service(self._resolvers.rows.values()))
         revoked = self._revocations.memo("revoked instances", lambda: _revoked_instances(self._revocations))
         routes = dict(msgspec.convert(self._servers.row or {}, dict[str, Route]))
-        any_element = FILTER_ANY_ELEMENT.name in (self._new_defaults.row or ())
         for name, view in loaded.items():
             own = subsets.get(name, ())
-            build = partial(_routes_of, name, view, own, revoked, any_element)
-            routes |= view.memo(("gateway routes", own, revoked, any_element), build)
+            build = partial(_routes_of, name, view, own, revoked)
+            routes |= view.memo(("gateway routes", own, revoked), build)
         return routes
 
     def _linked_clusters(self, allow_unknown: bool) -> tuple[GatewayCluster, ...] | None:
@@ -155,9 +150,7 @@ def _is_revoked(item: Endpoint, revoked: _Revoked) -> bool:
     return not revoked.isdisjoint((("", item.service, id), ("", "", id), (item.node, "", id)))
 
 
-def _routes_of(
-    service: str, view: View, subsets: Subsets, revoked: _Revoked, any_element: bool = False
-) -> dict[str, Route]:
+def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
     On service and subset routes, the gateway picks the instance for an Envoy.
@@ -167,9 +160,7 @@ def _routes_of(
         proxy = endpoint.gateway or endpoint.service
         routes[instance_route(endpoint.node, proxy, endpoint.service_id)] = _route(proxy, [endpoint])
     for subset_filter, only_passing in (("", False), *subsets):
-        target = Target(
-            "", service, filter=subset_filter, only_passing=only_passing, any_element=any_element or msgspec.UNSET
-        )
+        target = Target("", service, filter=subset_filter, only_passing=only_passing)
         with suppress(BadFilter):  # the diagnosis of the caller's cluster reports it
             route = _route(service, _choices(view, target, revoked))
             routes[service_route(service, subset_filter, only_passing=only_passing)] = route

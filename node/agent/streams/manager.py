@@ -83,7 +83,7 @@ class SidecarStreams:
         self._tasks = Tasks("sidecar streams")
         self.definitions = SidecarDefinitions(local, self._connected)
         self.health = StreamHealth(options, local, self._connected)
-        self.rejected = RejectedProxies(options, local, self.health)
+        self.rejected = RejectedProxies(options, self.health)
         self.traffic = TrafficReports(self._connected, traffic_listener)
         self.probes = SidecarProbes(self._connected)
         self._app_start = new_app_start(self.probes)

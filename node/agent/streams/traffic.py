@@ -71,13 +71,6 @@ class TrafficReports:
             self._watch,
             taps=taps,
             breakdowns=breakdowns,
-            details=True,
-            reason_codes=True,
-            failing_targets=True,
-            call_outcomes=True,
-            figures=True,
-            tcp_bytes=True,
-            peer_causes=True,
             path_patterns=True,
         )
 

@@ -1290,7 +1290,6 @@ class MigrationStatus(TypedDict):
     LictorHosts: list[str]
     AclDefaultPolicy: str
     DefaultIntentionPolicy: str
-    CanDelegate: NotRequired[bool]
     IsDelegated: NotRequired[bool]
     Handover: NotRequired[Handover | None]
     IsHandedOver: NotRequired[bool]

@@ -16,7 +16,6 @@ from node.api.envoy import (
     older_versions,
     outbound,
     plaintext,
-    previous_bootstraps,
     rbac,
     redirection,
     tcp_proxies,
@@ -46,7 +45,6 @@ def resources(
     logs_failures: bool = False,
     detaches_tcp_proxies: bool = False,
     marks_dead_app: bool = False,
-    has_previous_bootstrap: bool = False,
     envoy_version: tuple[int, ...] = (),
     failures: CompileFailures | None = None,
 ) -> Resources:
@@ -85,8 +83,6 @@ def resources(
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
             own[types.LISTENER] = {types.MESH_LISTENER: mesh, **plaintext.plaintext_listeners(snapshot, report=logs)}
-            if has_previous_bootstrap:
-                previous_bootstraps.remove_denial_marks(own[types.LISTENER].values())
             older_versions.limit_upgrades(own[types.LISTENER], envoy_version)
     with part(types.EXPOSED) as own:
         own[types.CLUSTER] = clusters.exposed_clusters(snapshot)

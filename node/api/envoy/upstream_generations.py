@@ -43,7 +43,7 @@ def revocations_for(upstream: SidecarUpstream, revocations: Sequence[Revocation]
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
     if not cluster:
-        return matches  # the same items as in 0.13.0, or an agent's upgrade would close its Envoys' connections
+        return matches  # the same items as in 0.14.0, or an agent's upgrade would close its Envoys' connections
     # One item for each instance, because a linked cluster publishes only some of its certificates.
     on_nodes = {(row.node, row.service) for row in revocations if row.node}
     called = {(item.node, item.service_id) for item in endpoints}

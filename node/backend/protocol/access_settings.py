@@ -71,7 +71,7 @@ def describe(setting: str, value: str) -> tuple[str, str]:
     if setting == ACL_ENABLED:
         return (
             "ACLs are disabled, although a server has them enabled. Tokens are ignored there: a server allows "
-            "every request, and its client agents, like those of 0.13.0, let anyone read the catalog",
+            "every request, and its client agents let anyone read the catalog",
             "enable ACLs in the agent's configuration (acl_enabled, or Consul's acl.enabled), and restart it",
         )
     remedy = f"run `lictor settings set {setting} VALUE`, and remove other values from the agents' configurations"

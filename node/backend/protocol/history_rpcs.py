@@ -52,8 +52,6 @@ EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT, ACTION, RAFT, CA, EVENT}
 UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING, REVOCATION})
 """These changes have no values, and a plan reports that it cannot revert them."""
 
-VERSION = 1
-"""Of listings and plans. Without it, nodes of 0.13.0 leave out the newer kinds of change."""
 
 # Actions. That of a check is usually its new status, and that of a canary its new state.
 CREATED = "created"
@@ -182,7 +180,7 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     has_next_part: bool = False
     newer_changes: tuple[RowChange, ...] = ()
     changes_since_0_10: tuple[RowChange, ...] = ()
-    """Both only in files and between servers: see `node.observability.history.older`."""
+    """Both only in old files: see `node.observability.history.older`."""
     is_import: bool = False
     """Whether a migration or an import made the write. Up to 0.13.0, only `IMPORTED` shows that."""
 
@@ -259,7 +257,6 @@ class Entries(msgspec.Struct, frozen=True):
     keeps_values: bool = False
     next_before: int = 0
     """The ``before`` of the next page."""
-    version: int = 0
 
 
 class ListHistory(OperatorRpc[Entries], frozen=True):
@@ -280,7 +277,6 @@ class ListHistory(OperatorRpc[Entries], frozen=True):
     author: str = ""
     """A part of the actor, as far as the token may see it, in lower case."""
     omits_values: bool = False
-    version: int = 0
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:
@@ -340,7 +336,6 @@ class PlanUndo(OperatorRpc[UndoPage], frozen=True):
     time: float = 0.0
     reviewed: int = 0
     """The `UndoPage.index` of the plan that the user has seen. Every later write is a conflict."""
-    version: int = 0
 
 
 class HistoryStatus(Wire, frozen=True):

@@ -68,8 +68,6 @@ class MigrationStatus(Wire, frozen=True):
     acl_default_policy: str
     """Empty if ACLs are disabled."""
     default_intention_policy: str
-    can_delegate: bool = False
-    """Always true. The commands of 0.13.0 read it."""
     is_delegated: bool = False
     handover: Handover | None = None
     """The latest one that was requested from the leader."""

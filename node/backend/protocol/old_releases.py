@@ -1,25 +1,17 @@
-"""Recognizes the nodes of release 0.10.0 and older, which are rejected. They could misread what denies a call.
+"""Recognizes the nodes that are older than the previous release. They are rejected, since they could miss a denial.
 
-Such a node supports less than `OLDEST_LEVEL`. Heartbeats and their replies do not state the sender's level, but those
-of these releases have fewer fields.
+Such a node supports less than `OLDEST_LEVEL`. An agent of 0.14.0 states its level when it subscribes, but not in its
+heartbeats. So the version in the catalog decides whether a heartbeat without a level counts.
 """
 
 from __future__ import annotations
 
-import re
-
-import msgspec
-
-from node.backend.protocol.wire import Heartbeat, HeartbeatReply, decode, encode
 from node.errors import NodeError
-from raftstate.model.rows.catalog import VERSION_META, Node
+from node.version import PREVIOUS_RELEASE, is_too_old
+from raftstate.model.rows.catalog import VERSION_META, Check, Node
 
-HEARTBEAT_FIELDS_MIN = 4
-REPLY_FIELDS_MIN = 18
-REJECTED_OUTPUT = "Agent rejected or not live: it last ran Lictor 0.10.0 or older, which the servers reject"
-"""The output of such a node's ``serfHealth`` check, once the leader has failed it."""
-_EMPTY_HEARTBEAT = encode(True)
-_OLD_VERSION = re.compile(r"0\.(\d|10)\.")
+OLD_RELEASE = f"a release of Lictor before {PREVIOUS_RELEASE}"
+_REJECTED = "Agent rejected or not live"
 
 
 class RejectedRelease(NodeError):
@@ -29,29 +21,21 @@ class RejectedRelease(NodeError):
 def too_old(node: str) -> str:
     """Return why a node is rejected, and what to do."""
     return (
-        f"{node} runs Lictor 0.10.0 or older, which cannot work with this release: stop it and its proxies, "
+        f"{node} runs {OLD_RELEASE}, which cannot work with this release: stop it and its proxies, "
         "upgrade them, and start them again"
     )
 
 
 def last_ran_old_release(node: Node) -> bool:
     """Whether the version that a node has last reported is one that is rejected."""
-    return _OLD_VERSION.match(node.meta.get(VERSION_META, "")) is not None
+    return VERSION_META in node.meta and is_too_old(node.meta[VERSION_META])
 
 
-def parse_heartbeat(node: str, body: bytes) -> Heartbeat:
-    """Parse an agent's heartbeat. Raises RejectedRelease, BadRequest."""
-    if body == _EMPTY_HEARTBEAT or _count_fields(body) < HEARTBEAT_FIELDS_MIN:
-        raise RejectedRelease(too_old(node))
-    return decode(body, Heartbeat)
+def rejected_output(node: Node) -> str:
+    """Return the output of such a node's ``serfHealth`` check, once the leader has failed it."""
+    return f"{_REJECTED}: it last ran Lictor {node.meta[VERSION_META]}, which the servers reject"
 
 
-def parse_heartbeat_reply(server: str, body: bytes) -> HeartbeatReply:
-    """Parse a server's reply to a heartbeat. Raises RejectedRelease, BadRequest."""
-    if _count_fields(body) < REPLY_FIELDS_MIN:
-        raise RejectedRelease(too_old(server))
-    return decode(body, HeartbeatReply)
-
-
-def _count_fields(body: bytes) -> int:
-    return len(decode(body, list[msgspec.Raw]))
+def is_rejection(check: Check) -> bool:
+    """Whether a ``serfHealth`` check has the `rejected_output`."""
+    return check.output.startswith(_REJECTED)

@@ -19,7 +19,6 @@ from raftstate.model.rows.catalog import (
     SIDECAR_CHECK,
     STREAM_CHECK,
     TOKEN_CHECK_SUFFIX,
-    VERSION_META,
     WARNING,
     Check,
     InstanceHealth,
@@ -56,7 +55,7 @@ def eligibility(row: InstanceHealth, *, only_passing: bool = False, uses_failing
     weight = weights.warning if WARNING in of_app else weights.passing
     if row.in_maintenance() or weight <= 0 or _is_rejected(row):
         return Eligibility.NEVER
-    if uses_failing or of_app.isdisjoint(failures) or _reruns_no_checks(row):
+    if uses_failing or of_app.isdisjoint(failures):
         return Eligibility.LAST_RESORT
     return Eligibility.NEVER
 
@@ -72,11 +71,6 @@ def _is_rejected(row: InstanceHealth) -> bool:
     """Whether the servers reject an instance's agent. Its sidecar then never learns of a new denial."""
     has_failed = any(check.check_id == SERF_HEALTH and check.status == CRITICAL for check in row.checks)
     return has_failed and last_ran_old_release(row.node)
-
-
-def _reruns_no_checks(row: InstanceHealth) -> bool:
-    """Whether an instance's agent runs release 0.13, at which a started app stays critical until its next check."""
-    return row.node.meta.get(VERSION_META, "").startswith("0.13.")
 
 
 def _tests_app(check: Check) -> bool:

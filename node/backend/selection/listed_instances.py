@@ -56,7 +56,7 @@ def _instances(view: View, target: Target = ALL_INSTANCES, uses_failing: bool = 
         protocol = protocol_of(proxy.config) if proxy is not None else None
         return _Instance(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
-    name = ("instances", target.subset_filter, target.any_element, target.only_passing, target.port, uses_failing)
+    name = ("instances", target.subset_filter, target.only_passing, target.port, uses_failing)
     return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
 
 
@@ -82,7 +82,7 @@ def remote_endpoints(rows: Iterable[InstanceHealth], target: Target) -> list[tup
 def endpoints_in(view: View, target: Target = ALL_INSTANCES, *, uses_failing: bool = False) -> tuple[Endpoint, ...]:
     """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
-        ("endpoints", target.subset_filter, target.any_element, target.only_passing, target.port, uses_failing),
+        ("endpoints", target.subset_filter, target.only_passing, target.port, uses_failing),
         lambda: tuple(map(_endpoint, sorted(_instances(view, target, uses_failing), key=_sort_key))),
     )
 

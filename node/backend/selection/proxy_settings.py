@@ -205,7 +205,7 @@ def selector(target: Target) -> Callable[[InstanceHealth], bool]:
     """
     if not target.subset_filter:
         return lambda row: _may_serve(row, target)
-    predicate = compile_filter(target.subset_filter, any_element=bool(target.any_element))
+    predicate = compile_filter(target.subset_filter)
     return lambda row: (
         _may_serve(row, target)
         and not is_gateway_to(row, target.service)

@@ -55,7 +55,7 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
     since = seconds_of(entries[-1].time) if listing.more else query.since
     gaps = [gap for gap in (*coverage.gaps, *latest_by_reason(evicted)) if gap.until >= since and gap.since <= until]
     gaps.sort(key=lambda gap: gap.until)
-    return Entries(entries, listing.more, gaps, recorder.keeps_values, listing.next_before, h.VERSION)
+    return Entries(entries, listing.more, gaps, recorder.keeps_values, listing.next_before)
 
 
 async def _find_others(recorder: Recorder, listing: _Listing) -> None:

@@ -1,4 +1,4 @@
-"""Reads the records that releases up to 0.13.0 store and send, with some kinds of change in later fields. Pure."""
+"""Reads the records that releases up to 0.13.0 have stored, with some kinds of change in later fields. Pure."""
 
 from __future__ import annotations
 

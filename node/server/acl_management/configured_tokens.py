@@ -63,5 +63,5 @@ class ConfiguredTokens:
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 return await call_server(await self._peers.get(server, address), request, TIMEOUT_S)
-        except NodeError, TimeoutError:  # it is down, or runs 0.13.0
+        except NodeError, TimeoutError:  # it is down
             return False

@@ -33,10 +33,8 @@ from node.server.membership.known_nodes import KnownNodes
 from node.server.membership.trusted_time import TrustedTime
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
-from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.model.values.times import format_time
 from raftstate.replica.replica import Replica
-from raftstate.state.commands import KVCas
 
 log = logging.getLogger("lictor.server")
 
@@ -46,8 +44,6 @@ LEADER_GC_BLOCKS_MAX = 1_500_000
 """Up to this heap size, a full collection takes much less than an election timeout."""
 CHECK_INTERVAL_S = 1.0
 EXPIRY_INTERVAL_S = 600.0
-TOKENS_REQUIRED_KEY = INTERNAL_PREFIX + "tokens-required"
-"""Without this key, a server of 0.13.0 does not check an agent's call that has no token field."""
 
 
 async def send_heartbeats(record: Callable[[], None], interval_s: float) -> None:
@@ -74,8 +70,6 @@ async def track_rollouts(
     peering: PeeringService,
     clock: TrustedTime,
     actions: Actions,
-    *,
-    acl_enabled: bool,
 ) -> None:
     """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
     now = asyncio.get_running_loop().time
@@ -90,8 +84,6 @@ async def track_rollouts(
                 clusters += [f"peer {name}" for name in peering.without_node_ca()]
                 if await certificates.advance_rotation(reports.without_trust, servers, now(), clock, clusters):
                     await actions.record(ActionKind.RETIRE_CA, "the leader dropped the old node CA after a rotation")
-                if acl_enabled:
-                    await record_token_requirement(backend)
         except (NodeError, RaftError, OSError) as error:
             log.warning("server: %s", error)
 
@@ -143,12 +135,6 @@ async def keep_address_current(node: NodeConfig, replica: Replica, handlers: Ope
             await handlers.run(OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint}))
         except (NodeError, RaftError) as error:
             log.debug("server: cannot update the address of %s yet: %s", node.name, error)
-
-
-async def record_token_requirement(backend: ServerBackend) -> None:
-    """Write `TOKENS_REQUIRED_KEY`, unless the cluster has it. Raises NodeError."""
-    if TOKENS_REQUIRED_KEY not in backend.replica.machine.store.kv.rows:
-        await backend.apply(KVCas(TOKENS_REQUIRED_KEY, b"", 0))
 
 
 async def assign_cluster_id(replica: Replica) -> None:

@@ -50,7 +50,7 @@ class HostAdmission(msgspec.Struct, frozen=True):
     async def check_datacenter(self, name: str, signature: bytes, message: bytes) -> None:
         """Raise Refused unless a server of that datacenter has signed the message.
 
-        The reason is the one that a linked datacenter expects when it repeats its join. That of 0.13.0 does not sign.
+        The reason is the one that a linked datacenter expects when it repeats its join.
         """
         detail = ""
         try:

@@ -66,7 +66,6 @@ class MigrationHandlers:
             tuple(sorted(set(self._nodes.agents()) - servers)),
             self._defaults().acl_policy,
             self._defaults().intention_policy,
-            can_delegate=True,
             is_delegated=job is not None,
             handover=job.handover if job is not None else None,
             is_handed_over=bool(self._nodes.store.of(CompletedHandovers).rows),

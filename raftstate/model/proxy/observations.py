@@ -98,7 +98,7 @@ class FailureStreak(Wire, frozen=True):
     requests: tuple[tuple[str, str], ...] = ()
     """The method and path of the last failure at each endpoint. Empty if they are not known."""
     port: str | UnsetType = UNSET
-    """The named port, if known; a caller omits the default. Sent only if the agent sets ``Watch.call_outcomes``."""
+    """The named port, if known; a caller omits the default."""
     is_unusual: bool | UnsetType = UNSET
     """Whether the failures follow too many successes to be chance. Sent like ``port``."""
     refusal_kind: str | UnsetType = UNSET
@@ -219,20 +219,14 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     relay: RelayState | None = None
     """Only from a mesh gateway."""
     failing_targets: tuple[FailureStreak, ...] = ()
-    """In transparent mode: the names that do not resolve, and the addresses outside the mesh that cannot be reached.
-
-    Sent only if the agent sets ``Watch.failing_targets``.
-    """
+    """In transparent mode: the names that do not resolve, and the unreachable addresses outside the mesh."""
     address_error: str = ""
     """Why the mesh listener is not at the registered address."""
     dialed_ports: tuple[DialedPort, ...] = ()
-    """Sent only if the agent sets ``Watch.failing_targets``."""
     unprotected_ports: tuple[int, ...] = ()
-    """The app's ports that the redirection rules omit. Sent only if the agent sets ``Watch.failing_targets``."""
+    """The app's ports that the redirection rules omit."""
     failing_jobs: tuple[JobStatus, ...] = ()
-    """Sent only if the agent sets ``Watch.call_outcomes``."""
     rejected_callers: tuple[RejectedCaller, ...] = ()
-    """Sent only if the agent sets ``Watch.call_outcomes``."""
 
 
 class UpstreamState(Wire, frozen=True):

@@ -245,7 +245,7 @@ class Target(Wire, frozen=True):
     port_protocols: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
     """The protocols that are set for the service's ports. Only its instances tell which port is the default."""
     any_element: bool | msgspec.UnsetType = msgspec.UNSET
-    """The filter's meaning; see `raftstate.model.values.filter`."""
+    """Without it, an agent of 0.14.0 requires a negated filter to hold for all elements of a list."""
 
     @property
     def subset_filter(self) -> str:

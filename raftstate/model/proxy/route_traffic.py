@@ -28,7 +28,7 @@ class RouteCounts(Wire, frozen=True, omit_defaults=True):
     latency: tuple[int, ...] = ()
     """Request counts per latency bucket; empty for TCP."""
     fine_latency: Histogram = NO_LATENCY
-    """The same requests in fine buckets. Sent only if the agent sets ``Watch.figures``."""
+    """The same requests in fine buckets."""
 
     def plus(self, other: RouteCounts) -> RouteCounts:
         """Return the sum of both counts."""

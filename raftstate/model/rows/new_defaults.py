@@ -66,15 +66,6 @@ HISTORY_VALUES = NewDefault(
     effect="The history keeps old values, for diffs and `lictor undo`. Destructive commands print how to undo them, "
     "to standard error.",
 )
-FILTER_ANY_ELEMENT = NewDefault(
-    "filter-any-element",
-    'a negated filter applies to a list as a whole, so Checks.Status != "passing" misses a failing instance that '
-    "also has a passing check",
-    "docs/reference/http-api.md#filters",
-    since="0.10.0",
-    effect="In filters, `!=`, `not in`, `not matches` and `is empty` hold if they hold for any element of a list, as "
-    "in Consul.",
-)
 NAMES_IGNORE_CASE = NewDefault(
     "names-ignore-case",
     "the entries of db do not apply to a service DB, and registering the node N2 beside n2 creates a second node",
@@ -97,7 +88,6 @@ NEW_DEFAULTS = {
         CLUSTER_SETTINGS,
         RENEW_EXPIRED_CERTIFICATES,
         HISTORY_VALUES,
-        FILTER_ANY_ELEMENT,
         NAMES_IGNORE_CASE,
         READ_ONLY_READS_ACLS,
     )

@@ -1,13 +1,15 @@
 """Former new defaults (`raftstate.model.rows.new_defaults`), which now apply in every cluster.
 
 Their names are still recorded, and ``NewDefaults`` may still hold them, but this release follows neither. Nodes of
-0.13.0 follow the record until they are upgraded, and again after a rollback. The leader leaves the record alone: a
-node that disagrees only keeps the former behavior for its own proxies and requests.
+0.14.0 follow the record for `FILTER_ANY_ELEMENT` until they are upgraded, and again after a rollback. The leader
+leaves the record alone: a node that disagrees only keeps the former behavior for its own proxies and requests.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
+
+FILTER_ANY_ELEMENT = "filter-any-element"
 
 
 class RetiredDefault(NamedTuple):
@@ -75,6 +77,11 @@ RETIRED_DEFAULTS = {
             "replace-separate-checks",
             "?replace-existing-checks also deletes the checks that were registered separately",
             "add ?keep-separate-checks to the request",
+        ),
+        RetiredDefault(
+            FILTER_ANY_ELEMENT,
+            "in filters, !=, not in, not matches and is empty hold if they hold for any element of a list",
+            'negate the whole comparison, as in: not Checks.Status == "critical"',
         ),
     )
 }

@@ -4,8 +4,7 @@
 names, ``Meta["a.b"]`` or JSON pointers such as ``"/Meta/a.b"``. Rows omit optional fields, so a missing field is
 empty; it compares as its zero value if the caller supplies one.
 
-A selector that passes through a list matches any element. With ``any_element``, that holds for every operator, as in
-Consul. Without it, ``is empty`` and the negated operators must hold for all elements, as up to release 0.9.0.
+A selector that passes through a list matches any element. As in Consul, that holds for every operator.
 
 Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
 That still allows seconds, so a caller can pause after each token and comparison: see `compile_in_steps` and `Branch`.
@@ -113,14 +112,12 @@ class Branch:
 
 
 @lru_cache(maxsize=256)
-def compile_filter(
-    expression: str, is_undefined: Callable[[Comparison], bool] | None = None, *, any_element: bool = False
-) -> Predicate:
+def compile_filter(expression: str, is_undefined: Callable[[Comparison], bool] | None = None) -> Predicate:
     """Return the predicate of an expression. Raises :class:`BadFilter`.
 
     A comparison that ``is_undefined`` fails closed: like SQL's NULL, neither it nor its negation is true.
     """
-    *_, first = compile_in_steps(expression, is_undefined=is_undefined, any_element=any_element)
+    *_, first = compile_in_steps(expression, is_undefined=is_undefined)
 
     def matches(row: Any) -> bool:
         outcome = first
@@ -132,8 +129,16 @@ def compile_filter(
 
 
 def may_select_in_list(expression: str) -> bool:
-    """Whether ``any_element`` may matter for an expression over typed rows."""
+    """Whether an expression over typed rows may test the elements of a list."""
     return any(field in expression for field in LIST_FIELDS)
+
+
+def negates_in_list(expression: str) -> bool:
+    """Whether a negated operator or ``is empty`` tests the elements of a list. Raises :class:`BadFilter`."""
+    compile_filter(expression)
+    trees = _parser().parse(expression).iter_subtrees()
+    negations = [tree for tree in trees if tree.data == "empty" or tree.data.startswith("not_")]
+    return any(LIST_FIELDS.intersection(item.path[:-1]) for tree in negations for item in _comparisons(tree))
 
 
 def comparisons(expression: str) -> list[Comparison]:
@@ -175,8 +180,6 @@ def compile_in_steps(
     zero_of: Callable[[Comparison], Any] = lambda _: None,
     is_undefined: Callable[[Comparison], bool] | None = None,
     length_max: int = MAX_EXPRESSION,
-    *,
-    any_element: bool = False,
 ) -> Generator[Branch | bool | None]:
     """Yield None after each short step, and finally the compiled expression. Raises :class:`BadFilter`.
 
@@ -200,9 +203,7 @@ def compile_in_steps(
             return (yield from build(tree.children[0], if_false, if_true, depth + 1, is_negated=not is_negated))
         yield None
         (comparison,) = _comparisons(tree)
-        test = _test(
-            comparison, zero_of(comparison), wanted=not tree.data.startswith("not_"), any_element=any_element
-        )
+        test = _test(comparison, zero_of(comparison), wanted=not tree.data.startswith("not_"))
         if is_undefined is not None and is_undefined(comparison):
             return if_true if is_negated else if_false
         return Branch(test, if_true, if_false)
@@ -240,14 +241,11 @@ def _parse(expression: str, length_max: int) -> Generator[None, None, Any]:
         raise BadFilter(f"filter expression is malformed: {expression[:200]!r}") from error
 
 
-def _test(comparison: Comparison, zero: Any, *, wanted: bool, any_element: bool) -> Predicate:
+def _test(comparison: Comparison, zero: Any, *, wanted: bool) -> Predicate:
     """Return the test of a row. ``wanted`` is False for a negated operator."""
     path = comparison.path
     holds = _test_of_value(comparison, zero)
-    if any_element:
-        return lambda row: wanted in map(holds, _each_value(row, path))
-    combine = all if comparison.operator == "empty" else any
-    return lambda row: combine(map(holds, _select(row, path))) == wanted
+    return lambda row: wanted in map(holds, _each_value(row, path))
 
 
 def _test_of_value(comparison: Comparison, zero: Any) -> Predicate:
@@ -306,26 +304,8 @@ def _unquote(token: str) -> str:
     return "".join(out)
 
 
-def _select(row: Any, path: tuple[str, ...]) -> list[Any]:
-    """Return the values that a selector matches, or ``[None]`` if there are none."""
-    values = [row]
-    for part in path:
-        children: list[Any] = []
-        for value in values:
-            if isinstance(value, dict):
-                if part in value:
-                    children.append(value[part])
-            elif isinstance(value, list | tuple):
-                if part.isdigit() and part.isascii():
-                    children.extend(value[int(part) : int(part) + 1])
-                else:
-                    children.extend(item[part] for item in value if isinstance(item, dict) and part in item)
-        values = children
-    return values or [None]
-
-
 def _each_value(value: Any, path: tuple[str, ...]) -> list[Any]:
-    """Like `_select`, but with one value for each element of a list, and so with none for an empty list."""
+    """Return the values that a selector matches: one for each element of a list, and so none for an empty list."""
     for depth, part in enumerate(path):
         if not isinstance(value, list | tuple):
             value = value.get(part) if isinstance(value, dict) else None

@@ -8,12 +8,10 @@ import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
 from cli.commands.intentions import prediction
-from node.api.http.endpoints import simulation
 from node.host.files import Unwritable
 from node.server.membership import trusted_time
 from node.server.traffic import call_evidence, call_record
@@ -133,16 +131,6 @@ async def test_calls_are_lost_if_a_server_has_run_without_saving_them(
     assert ("cut", "web") in [row[:2] for row in await predict(dc, rule("web", action="deny"))]
     effects = await predict(dc, rule("cart", action="deny"))
     assert [row[0] for row in effects] == ([] if cause == "restart" else ["depends"])
-
-
-async def test_older_servers_without_any_call_give_no_all_clear(
-    dc: Datacenter, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(simulation, "call_evidence", AsyncMock(return_value=None))
-    await dc.put("/v1/batch", [{"Intention": rule("*", destination="*")}])
-    ((effect, _, reason),) = await predict(dc, rule("*", action="deny", destination="*"))
-    assert (effect, "older release" in reason) == ("depends", True)
-    assert await predict(dc, rule("web", destination="*")) == []
 
 
 async def test_a_team_passes_unless_a_hidden_service_may_be_cut(dc: Datacenter) -> None:

@@ -49,7 +49,6 @@ async def test_revocations_arrive_after_many_old_instances_were_revoked(
         assert {serial(number, 0) for number in range(1, INSTANCES)} <= serials
         assert {serial(INSTANCES - 1, age) for age in range(SERIALS_MAX)} <= serials
         assert any(row.is_for("server-1", "checkout-0") for row in rows), "all of its certificates have expired"
-        assert not any(row.service_id.startswith("checkout") for row in rows), "0.13.0 matches it on all nodes"
 
         stored = await dc2.get("/v1/connect/revocations")
         assert len(stored) == INSTANCES * SERIALS_MAX + 1

@@ -19,7 +19,7 @@ from node.security.tls import certificates
 from tests.support.envoy.sidecars import echo, need_envoy
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
 from tests.support.nodes.processes import running
-from tests.support.nodes.released import V0_13, command, released
+from tests.support.nodes.released import PREVIOUS, command, released
 from tests.support.nodes.set_up_hosts import set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
@@ -208,7 +208,7 @@ def test_a_host_with_a_certificate_from_a_cluster_with_any_rule_needs_its_tls_de
     assert host.until(lambda: production.get("/v1/catalog/service/shop"))[0]["ID"] != node_id
 
 
-@pytest.mark.parametrize("release", [None, V0_13])
+@pytest.mark.parametrize("release", [None, PREVIOUS])
 def test_a_moved_host_leaves_the_hosts_that_join_later_guarded(agents, servers, release):
     host = with_certificate(started_in(servers("staging", **RULES["default"]), agents("host")))
     production = servers("production")
@@ -268,7 +268,7 @@ def run_proxies(stack, server, host, proxy):
 
 @pytest.mark.external
 @pytest.mark.parametrize(
-    ("proxy", "release"), [("built-in", None), ("envoy", None), ("gateway", None), ("built-in", V0_13)]
+    ("proxy", "release"), [("built-in", None), ("envoy", None), ("gateway", None), ("built-in", PREVIOUS)]
 )
 def test_rebuilds_with_both_settings_changed_lift_no_denial(agents, servers, proxy, release):
     need_envoy()

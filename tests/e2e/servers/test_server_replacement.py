@@ -18,7 +18,7 @@ from cli.api.client import Api
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
 from tests.support.apps.threads import serving
-from tests.support.nodes.released import V0_13, command, released
+from tests.support.nodes.released import command, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, is_allowed
 from tests.support.ports import free_ports
@@ -70,7 +70,7 @@ def replace(old: SetUpHost, new: SetUpHost, survivor: SetUpHost) -> None:
     new.shell(on_new.replace("setup join", f"setup join {new.flags} -rpc-port {new.rpc_port}").replace(" && ", "\n"))
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True], ids=["new cluster", "upgraded from 0.13.0"])
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["new cluster", "upgraded"])
 def test_all_servers_are_replaced_without_losing_a_write_or_a_call(tmp_path: Path, *, is_upgraded: bool) -> None:
     (tmp_path / "new").mkdir()
     with (
@@ -80,7 +80,7 @@ def test_all_servers_are_replaced_without_losing_a_write_or_a_call(tmp_path: Pat
     ):
         if is_upgraded:
             for host in (*old, apps):
-                host.program = command(released(V0_13), "-m", "cli")
+                host.program = command(released(), "-m", "cli")
         first = old[0]
         first.set_up_server()
         for host in old[1:]:

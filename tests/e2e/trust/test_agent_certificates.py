@@ -29,7 +29,7 @@ from node.security.tls.join_tokens import create_token, parse_token
 from node.security.tls.node_ca import NeedsJoinKey, NodeCa
 from node.security.tls.shared_ca import derive_shared_ca
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from tests.support.nodes.released import V0_13, released
+from tests.support.nodes.released import released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
@@ -208,7 +208,7 @@ def test_hosts_with_certificates_join_beside_the_previous_release(hosts: Hosts, 
         hosts.start(
             name,
             config | {"encrypt": KEYS[0]} | tls,
-            **({"PYTHONPATH": str(released(V0_13))} if name == older else {}),
+            **({"PYTHONPATH": str(released())} if name == older else {}),
         )
     hosts.wait_for_members(*roles)
     assert (hosts.directory / "b" / "tls" / "join.key").exists()

@@ -15,7 +15,7 @@ from cli.api.client import Api
 from cli.errors import UserFacingError
 from node.security.tls import certificates
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.nodes.released import V0_13, released
+from tests.support.nodes.released import released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 from tests.support.trust.shared_secret import KEYS, accepts_writes, has_members, holds
@@ -55,7 +55,7 @@ class Site:
         file = self.directory / f"{name}.json"
         file.write_text(json.dumps(base | config))
         self._running[name] = ExitStack()
-        variables = os.environ | ({"PYTHONPATH": str(released(V0_13))} if is_old else {})
+        variables = os.environ | ({"PYTHONPATH": str(released())} if is_old else {})
         self._running[name].enter_context(
             AgentProcess(self.directory / f"{name}.log", f"-config-file={file}", env=variables)
         )

@@ -29,7 +29,7 @@ from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import running
 from tests.support.nodes.peering import clusters, export, peer
-from tests.support.nodes.released import V0_13, command, released
+from tests.support.nodes.released import command, released
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import App, naming
@@ -182,7 +182,7 @@ class ReleasedWorkload(Workload):
         )
         address, tree = (
             self.datacenter.config.node("server-1").http_endpoint,
-            await asyncio.to_thread(released, V0_13),
+            await asyncio.to_thread(released),
         )
         words = ("-m", "cli", "connect", "proxy", "-sidecar-for", self.service, "-http-addr", address)
         process = running(*command(tree, *words), log=log)

@@ -1,4 +1,4 @@
-"""``lictor secure`` in a cluster that 0.13.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
+"""``lictor secure`` in a cluster that 0.14.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from raftstate.state.machine import StateMachine
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import Writer, running
-from tests.support.nodes.released import V0_13, command, released
+from tests.support.nodes.released import command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.trust.shared_secret import CURRENT, KEYS, holds
@@ -205,7 +205,7 @@ def notes(hosts: Hosts) -> str:
 
 
 def test_a_released_cluster_is_secured_under_load(tmp_path: Path) -> None:
-    old, recovery = command(released(V0_13), "-m", "cli"), tmp_path / "recovery.key"
+    old, recovery = command(released(), "-m", "cli"), tmp_path / "recovery.key"
     before, after = tmp_path / "before.snap", tmp_path / "after.snap"
     with ExitStack() as stack:
         hosts = Hosts(tmp_path, stack)

@@ -20,8 +20,9 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
-KEPT = "filter-any-element"
-OFF = dict.fromkeys(("drain-on-leave", "wait-for-app", KEPT), False)
+KEPT = "read-only-reads-acls"
+RETIRED = "filter-any-element"
+OFF = dict.fromkeys((RETIRED, KEPT), False)
 
 
 class Server:
@@ -83,10 +84,10 @@ def test_a_stored_false_has_no_effect_until_a_rollback_and_can_be_written_back(
     backup = str(tmp_path / "backup.snap")
     with server.running(released(PREVIOUS)):
         server.write(OFF)
-        assert server.previewed() == ["drain-on-leave", "wait-for-app"]
+        assert server.previewed() == [RETIRED]
     with server.running(ROOT):
         assert (server.off(), server.stored()) == ({KEPT}, OFF)
-        assert server.previewed() == ["drain-on-leave", "wait-for-app"]
+        assert server.previewed() == [RETIRED]
         exported.write_text(server.run("export"))
         server.write(OFF, DrainTimeout="1m")
         server.run("apply", str(exported))
@@ -96,7 +97,7 @@ def test_a_stored_false_has_no_effect_until_a_rollback_and_can_be_written_back(
 
         server.write({})
         removed_at = server.api.get("/v1/config/mesh/mesh").json()["ModifyIndex"]
-        with pytest.raises(Rejected, match='set DrainTimeout = "0s"'):
+        with pytest.raises(Rejected, match="negate the whole comparison"):
             server.write(OFF)
         server.run("undo", "-yes", str(removed_at))
         assert server.stored() == OFF

@@ -1,4 +1,4 @@
-"""Servers and client agents of release 0.10.0 are rejected by name."""
+"""Servers and client agents of release 0.13.0 are rejected by name."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from node.backend.protocol.old_releases import REJECTED_OUTPUT, too_old
+from node.backend.protocol.old_releases import too_old
 from node.backend.protocol.wire import SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Unreachable
 from node.server.node import ServerNode
@@ -16,7 +16,7 @@ from raftstate.model.levels import OLDEST_LEVEL
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH
 from raftstate.state import commands as c
 from tests.support.nodes.cluster import Cluster, make_config
-from tests.support.nodes.released import V0_10, Agent, agents, released
+from tests.support.nodes.released import V0_13, Agent, agents, released
 from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
@@ -44,23 +44,30 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
     clusters.append(running)
     with agents() as old:
         for name in ("server-1", "client-1"):
-            old[name] = Agent(released(V0_10), running.config.path, name)
+            old[name] = Agent(released(V0_13), running.config.path, name)
         await eventually(lambda: "connected to server" in old["client-1"].log.read_text())
         await eventually(lambda: is_stored(running, "client-1"))
         await asyncio.to_thread(old.pop("server-1").end)
         server = await running.start_server("server-1")
-        await eventually(lambda: too_old("client-1") in old["client-1"].log.read_text())
-        assert too_old("client-1") in caplog.text
+        await eventually(lambda: too_old("client-1") in caplog.text)
         await eventually(lambda: CRITICAL in statuses(server, "client-1"))
-        assert server.core.store().checks.rows["client-1", SERF_HEALTH].output == REJECTED_OUTPUT
+        assert "it last ran Lictor 0.13.0" in server.core.store().checks.rows["client-1", SERF_HEALTH].output
+
+        await asyncio.to_thread(old.pop("client-1").end)
+        old["client-1"] = Agent(released(), running.config.path, "client-1")
+        await eventually(lambda: statuses(server, "client-1") == {PASSING})
 
         await asyncio.to_thread(old.pop("client-1").end)
         client = await running.start_client("client-1")
         await eventually(lambda: statuses(server, "client-1") == {PASSING})
         connection = await client.link.connection(PATIENCE_S)
-        request = SubscribeRequest("connect.roots", {}, level=V0_10.level)
+        request = SubscribeRequest("connect.roots", {}, level=V0_13.level)
         with pytest.raises(NodeError, match=too_old("client-1")):
             await anext(connection.stream(SUBSCRIBE, encode(request)))
+
+        await running.clients.pop("client-1").stop()
+        old["client-1"] = Agent(released(V0_13), running.config.path, "client-1")
+        await eventually(lambda: "0.13.0" in server.core.store().checks.rows["client-1", SERF_HEALTH].output)
 
 
 def is_stored(running: Cluster, text: str) -> bool:
@@ -76,8 +83,8 @@ async def test_an_old_server_is_rejected_by_servers(
     clusters.append(running)
     with agents() as old:
         for name in ("server-1", "server-2", "server-3"):
-            old[name] = Agent(released(V0_10), running.config.path, name)
-        await eventually(lambda: any(f"feature level {V0_10.level}" in item.log.read_text() for item in old.values()))
+            old[name] = Agent(released(V0_13), running.config.path, name)
+        await eventually(lambda: any(f"feature level {V0_13.level}" in item.log.read_text() for item in old.values()))
         for name in ("server-1", "server-2"):
             await asyncio.to_thread(old.pop(name).end)
             await running.start_server(name)
@@ -93,10 +100,26 @@ async def test_an_old_server_gets_no_write_from_an_agent(tmp_path: Path, cluster
     running = Cluster(make_config(tmp_path, 1, 1))
     clusters.append(running)
     with agents() as old:
-        old["server-1"] = Agent(released(V0_10), running.config.path, "server-1")
-        await eventually(lambda: f"feature level {V0_10.level}" in old["server-1"].log.read_text())
+        old["server-1"] = Agent(released(V0_13), running.config.path, "server-1")
+        await eventually(lambda: f"feature level {V0_13.level}" in old["server-1"].log.read_text())
         client = await running.start_client("client-1")
         with pytest.raises(Unreachable, match=too_old("server-1")):
             await client.backend.apply(c.KVSet("refused-write"), timeout_s=3)
         assert not is_stored(running, "refused-write")
         assert client.link.old_servers == {"server-1"}
+
+
+async def test_an_agent_works_with_servers_of_0_14_that_are_not_finalized(
+    tmp_path: Path, clusters: list[Cluster]
+) -> None:
+    running = Cluster(make_config(tmp_path, 1, 1))
+    clusters.append(running)
+    with agents() as old:
+        old["server-1"] = Agent(released(V0_13), running.config.path, "server-1")
+        await eventually(lambda: is_stored(running, "BEGIN CERTIFICATE"))
+        await asyncio.to_thread(old.pop("server-1").end)
+        old["server-1"] = Agent(released(), running.config.path, "server-1")
+        client = await running.start_client("client-1")
+        applied = await client.backend.apply(c.KVSet("accepted"), timeout_s=PATIENCE_S)
+        assert applied.refusal is None
+        assert await eventually(lambda: client.link.level) == V0_13.level

@@ -32,8 +32,9 @@ V0_5 = Release("936d49d4", 3, "0.5.0")
 V0_12 = Release("7e15043c7", 9, "0.12.0")
 """These two only write data that later releases must open."""
 V0_10 = Release("32b421d57", 8, "0.10.0")
-"""The newest release whose programs are rejected."""
+"""The newest release whose proxies are rejected."""
 V0_13 = Release("59b8ca895", 9, "0.13.0")
+"""The newest release whose nodes are rejected."""
 PREVIOUS = Release("e40d9efc5", 10, "0.14.0")
 """The release from which a rolling upgrade works."""
 

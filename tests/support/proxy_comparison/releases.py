@@ -48,9 +48,6 @@ class ReleaseComparison(Comparison):
 
     def change(self, model: Model, request: Request, pairing: Pairing) -> str:
         """Repeat a request until both releases have shown the same outcomes. Describe a change."""
-        if not all(fate.instance for fate in model.fates(request)):
-            self.counts["calls without a healthy instance, which 0.13.0 sends to a critical one"] += 1
-            return ""
         before = set[Outcome]()
         now = set[Outcome]()
         for _ in range(REPETITIONS_MAX if len(model.fates(request)) > 1 else 1):

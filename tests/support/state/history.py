@@ -62,7 +62,7 @@ class Recorded:
         snapshot.close()
 
     async def listing(self, *objects, viewer=EVERYTHING, limit=1000, **selector):
-        query = h.ListHistory(selector=h.Selector(objects, **selector), limit=limit, version=h.VERSION)
+        query = h.ListHistory(selector=h.Selector(objects, **selector), limit=limit)
         return await list_history(self.recorder, viewer, query)
 
     async def changes(self, *objects, **options):
@@ -72,7 +72,6 @@ class Recorded:
 
     async def pages(self, request, viewer=EVERYTHING):
         """Yield the pages of a plan, as an agent receives them."""
-        request = replace(request, version=h.VERSION)
         while True:
             page = msgspec.msgpack.decode(
                 msgspec.msgpack.encode(await self.planner.page(viewer, request)), type=h.UndoPage

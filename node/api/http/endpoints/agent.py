@@ -242,7 +242,7 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
         others = [item for link in (federated["Links"] if federated else ()) for item in wan_members(link)]
         visible_members += [member for node, member in others if ctx.may_read("node", node)]
         hidden = hidden or not all(ctx.may_read("node", node) for node, _ in others)
-    return json_response(await filtered(ctx, visible_members, options, MemberRow), headers=filtered_by_acls(hidden))
+    return json_response(await filtered(visible_members, options, MemberRow), headers=filtered_by_acls(hidden))
 
 
 @routes.add("PUT", "/v1/agent/reload")

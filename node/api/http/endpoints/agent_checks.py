@@ -26,9 +26,7 @@ async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
     options = read_options(request.query, request.headers)
     rows = [check_row(check.row) for _, check in sorted(ctx.local.checks.items())]
     acl_headers = filtered_by_acls(len(rows) < len(ctx.agent.local.checks))
-    return json_response(
-        {row.check_id: row for row in await filtered(ctx, rows, options, Check)}, headers=acl_headers
-    )
+    return json_response({row.check_id: row for row in await filtered(rows, options, Check)}, headers=acl_headers)
 
 
 @routes.add("PUT", "/v1/agent/check/register", access=BODY, body=CheckDefinition)

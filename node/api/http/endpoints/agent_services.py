@@ -42,7 +42,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     ]
     rows = [_service_row(ctx, ctx.local.services[id]) for id in listed if id in ctx.local.services]
     hidden = filtered_by_acls(len(rows) < len(listed))
-    return json_response({row.id: row for row in await filtered(ctx, rows, options, AgentServiceRow)}, headers=hidden)
+    return json_response({row.id: row for row in await filtered(rows, options, AgentServiceRow)}, headers=hidden)
 
 
 def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:

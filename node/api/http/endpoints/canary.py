@@ -19,7 +19,6 @@ from node.backend.protocol.canary_rpcs import (
     ResetCanary,
     StartCanary,
     StartedCanary,
-    require_id,
     status_of,
 )
 from node.backend.protocol.declarations import call_operator
@@ -68,10 +67,6 @@ async def change(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Pause, resume, promote or abort a rollout."""
     body = await body_as(ctx, request, CanaryChange)
     service = request.match_info["service"]
-    if body.id:  # a leader of release 0.13.0 would ignore it
-        stored = await ctx.unfiltered.query("canary.get", {"service": service})
-        if stored.raw is not None:
-            require_id(stored.decode(Canary), body.id)
     return json_response(await call_operator(ctx.unfiltered, ChangeCanary(service, body.action, body.id)))
 
 

@@ -63,7 +63,7 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The names and tags of the instances that the token may read, and that match ``?filter=``."""
     options = read_options(request.query, request.headers)
-    matches = await filter_of(ctx, options, CatalogServiceRow)
+    matches = await filter_of(options, CatalogServiceRow)
     params = {"node_meta": dict(options.node_meta)} if options.node_meta and matches is None else {}
     result = await read(ctx, request, "catalog.services", params, rows=False)
     names = result.raw
@@ -122,9 +122,7 @@ async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     catalog_node = result.optional(CatalogNode)
     if catalog_node is None:
         return query_response(result, None)
-    rows = await filtered(
-        ctx, [service_shape(row) for row in catalog_node.services.values()], result.options, ServiceRow
-    )
+    rows = await filtered([service_shape(row) for row in catalog_node.services.values()], result.options, ServiceRow)
     return query_response(result, {"Node": node_shape(catalog_node.node), "Services": {row.id: row for row in rows}})
 
 
@@ -138,7 +136,7 @@ async def node_services(ctx: Context, request: web.Request) -> web.StreamRespons
         return query_response(result, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
     instances = [row if central is None else central(row) for row in catalog_node.services.values()]
-    rows = await filtered(ctx, [service_shape(row) for row in instances], result.options, ServiceRow)
+    rows = await filtered([service_shape(row) for row in instances], result.options, ServiceRow)
     return query_response(result, {"Node": node_shape(catalog_node.node), "Services": rows})
 
 

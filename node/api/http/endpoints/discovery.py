@@ -56,7 +56,7 @@ async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
     tags = {tag.lower() for tag in request.query.getall("tag", [])}
     catalog = await ctx.backend.query("catalog.services", {}, mode="stale")
     instances = CatalogInstances(ctx, services or catalog.raw)
-    matches = await filter_of(ctx, options, CatalogServiceRow)
+    matches = await filter_of(options, CatalogServiceRow)
     rows = [
         row
         async for row in instances

@@ -12,10 +12,8 @@ from aiohttp import web
 from node.api.http.endpoints.intention_drafts import drafts_of, single_drafts_of
 from node.api.http.endpoints.intentions import IntentionBody
 from node.api.http.reads.call_evidence import (
-    OF_OLDER_SERVERS,
     call_evidence,
     calls_with_paths,
-    evidence_of_older_servers,
     gaps_of,
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
@@ -162,7 +160,6 @@ async def _predict(
     before, after = proposal.rules(services, ctx.default_allow, default_allow)
     callers = {row.source_service for row in (*before.intentions, *after.intentions)} - {""}
     known = await call_evidence(ctx, services, callers)
-    known = known or await evidence_of_older_servers(ctx, services or proposal.distinct_services())
     hidden_paths: set[str] = set()
     evidence = Evidence(
         known.callers | {name: service.instances for name, service in known.services.items()},
@@ -214,7 +211,7 @@ async def _egress_effects(
     """Return the effects of new entries on the connections that leave the mesh."""
     traffic = (await ctx.mesh.read())[1]
     known = await call_evidence(ctx, [EGRESS], ())
-    rows = with_remembered_egress(traffic.get("Egress", ()), known.pairs if known else ())
+    rows = with_remembered_egress(traffic.get("Egress", ()), known.pairs)
     recent = [
         row for row in rows if row["Active"] or max(row["LastConnection"], row["LastBlocked"]) >= time_text(since)
     ]
@@ -224,7 +221,7 @@ async def _egress_effects(
     policy = compile_policy(proposal.after, default_allow)
     effects = list(egress_effects(visible, proposal.entries_before, proposal.entries_after, policy, running, narrow))
     if proposal.narrows_egress:
-        outside = known.services.get(EGRESS, ServiceEvidence()) if known else OF_OLDER_SERVERS
+        outside = known.services.get(EGRESS, ServiceEvidence())
         reasons = [gap.reason for gap in gaps_of(EGRESS, outside, since, time.time())]
         reasons += [HIDDEN] if len(visible) < len(recent) else []
         effects += (Effect(WILDCARD, OUTSIDE, DEPENDS, "", "", 0, "", reason) for reason in reasons)

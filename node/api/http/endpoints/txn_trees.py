@@ -13,7 +13,6 @@ from node.backend.acl.commands import reads_tree
 from node.backend.fairness.pages import Page, PagedRows
 from node.backend.fairness.scheduler import pause
 from node.backend.interface import QueryResult
-from node.errors import Unsupported
 from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import TxnKV, TxnOp
 from raftstate.state.txn import KEY_READS, ConditionFailed, read_key
@@ -38,10 +37,7 @@ async def read_keys(ctx: Context, ops: Sequence[TxnOp]) -> PagedOutcome | None:
     if ctx.is_remote:
         return None
     reads = [op for op in ops if isinstance(op, TxnKV)]
-    try:
-        result = await ctx.backend.query("kv.several", {"keys": [op.key for op in reads]}, mode="consistent")
-    except Unsupported:  # up to 0.13.0
-        return None
+    result = await ctx.backend.query("kv.several", {"keys": [op.key for op in reads]}, mode="consistent")
     entries = {entry.key: entry for entry in result.decode(list[KVEntry])}
     return _outcome(reads, {op: result.with_value(entries.get(op.key), filtered=False) for op in reads})
 

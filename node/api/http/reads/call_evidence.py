@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
-from datetime import datetime
+from collections.abc import Collection, Iterator
 from itertools import batched
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +12,7 @@ from node.api.http.requests.context import Context
 from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import CallEvidence, GetCallEvidence, RememberedPair, ServiceEvidence
 from node.backend.protocol.declarations import call_operator
-from node.errors import Refused, Unsupported
+from node.errors import Refused
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.simulate import Gap
 from raftstate.acl import WRITE
@@ -24,39 +21,12 @@ from raftstate.acl.rules import INTENTION
 PAIRS_PER_READ = 48
 LOST_CALLS_S = 3600.0
 """For how long a prediction is in doubt after calls were lost."""
-OF_OLDER_SERVERS = ServiceEvidence(known_since=float("inf"))
 
 
-async def call_evidence(
-    ctx: Context, services: Collection[str] | None, callers: Collection[str]
-) -> CallEvidence | None:
-    """Return the calls to some services, or to all, unfiltered and without paths. Raises NodeError.
-
-    The result is None if the server runs release 0.13.0.
-    """
+async def call_evidence(ctx: Context, services: Collection[str] | None, callers: Collection[str]) -> CallEvidence:
+    """Return the calls to some services, or to all, unfiltered and without paths. Raises NodeError."""
     request = GetCallEvidence(None if services is None else tuple(services), tuple(callers))
-    try:
-        return msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence)
-    except Unsupported:
-        return None
-
-
-async def evidence_of_older_servers(ctx: Context, services: Collection[str]) -> CallEvidence:
-    """Return the calls that the agents of release 0.13.0 remember. Earlier ones may be lost. Raises NodeError."""
-    rows = (await ctx.mesh.read())[1]["Pairs"]
-    pairs = [_remembered(row) for row in rows]
-    return CallEvidence(
-        pairs,
-        [(row["Source"], row["Destination"]) for row in rows if row["Active"]],
-        dict.fromkeys((*services, *(pair.destination for pair in pairs)), OF_OLDER_SERVERS),
-        {},
-    )
-
-
-def _remembered(row: Mapping[str, Any]) -> RememberedPair:
-    texts = (row[name] for name in ("LastCall", "LastRefusal", "LastAudited"))
-    called, refused, audited = (datetime.fromisoformat(text).timestamp() if text else 0.0 for text in texts)
-    return RememberedPair(row["Source"], row["Destination"], row["Protocol"], row["Calls"], called, refused, audited)
+    return msgspec.convert(await call_operator(ctx.unfiltered, request), CallEvidence)
 
 
 async def calls_with_paths(
@@ -67,15 +37,14 @@ async def calls_with_paths(
     ``origin``: the request's own context, whose permissions also apply.
     """
     if services and ctx.may_read("operator", "") and origin.may_read("operator", ""):
-        with suppress(Unsupported):
-            if (found := await _paths(ctx, GetCallEvidence(tuple(services), paths=True))) is not None:
-                return found
+        found = await _paths(ctx, GetCallEvidence(tuple(services), paths=True))
+        if found is not None:
+            return found
     calls: dict[str, list[RememberedPair]] = {}
     for service in services:
         if _may_write_intentions(ctx, service) and _may_write_intentions(origin, service):
-            with suppress(Unsupported):
-                found = await _paths(ctx, GetCallEvidence((service,), paths=True, as_owner=True))
-                calls |= {} if found is None else {service: found[service]}
+            found = await _paths(ctx, GetCallEvidence((service,), paths=True, as_owner=True))
+            calls |= {} if found is None else {service: found[service]}
     return calls
 
 
@@ -126,9 +95,7 @@ def gaps_of(name: str, service: ServiceEvidence, since: float, now: float) -> It
     if service.is_silent:
         reason = "none of its hosts has reported recently: start their agents, or remove them with lictor force-leave"
         yield Gap(name, reason)
-    if service == OF_OLDER_SERVERS:
-        yield Gap(name, "the servers run an older release, and do not remember calls: finish the upgrade")
-    elif service.known_since > max(since, now - LOST_CALLS_S):
+    if service.known_since > max(since, now - LOST_CALLS_S):
         reason = (
             f"calls before {time_text(service.known_since)} are lost: wait until an hour after that, "
             "or use a shorter -since"

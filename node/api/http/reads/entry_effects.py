@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from node.api.http.reads.call_evidence import call_evidence, calls_with_paths, evidence_of_older_servers
+from node.api.http.reads.call_evidence import call_evidence, calls_with_paths
 from node.api.http.reads.call_viewer import Viewer
 from node.api.http.requests.context import Context
 from node.backend.fairness.scheduler import batches
@@ -52,7 +52,7 @@ async def entry_effects(
     """Return a row for each observed call that the entries may cause to be denied. Raises NodeError."""
     ctx = viewer.ctx
     callers = {row.source_service for side in rules for row in side.intentions} - {""}
-    known = await call_evidence(ctx, None, callers) or await evidence_of_older_servers(ctx, change.routed)
+    known = await call_evidence(ctx, None, callers)
     evidence = Evidence(
         known.callers | {name: service.instances for name, service in known.services.items()},
         since=since,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, cast, get_origin
+from typing import Any, cast
 
 import msgspec
 from aiohttp import web
@@ -26,8 +26,7 @@ from node.backend.selection.prepared_queries import location_near
 from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_result
 from node.backend.state_reads.lock_reads import shows_lock
 from node.errors import NodeError, Refused
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
-from raftstate.model.values.filter import BadFilter, may_select_in_list
+from raftstate.model.values.filter import BadFilter
 from raftstate.state.dependencies import DEPENDS_ON
 
 CACHED_ROWS_MAX = 1024
@@ -150,26 +149,19 @@ def consistency_name(mode: str) -> str:
     return "leader" if mode == "default" else mode
 
 
-async def filter_of(ctx: Context, options: ReadOptions, row: Any) -> RowFilter | None:
+async def filter_of(options: ReadOptions, row: Any) -> RowFilter | None:
     """Return the predicate of ``?filter=``, None without one. ``row``: the rows' type. Raises BadRequest."""
     if not options.filter:
         return None
-    any_element = await _tests_each_element(ctx, options.filter, row)
     try:
-        return await row_filter(options.filter, row, any_element=any_element)
+        return await row_filter(options.filter, row)
     except BadFilter as error:
         raise BadRequest(f"Failed to create boolean expression evaluator: {error}") from error
 
 
-async def _tests_each_element(ctx: Context, expression: str, row: Any) -> bool:
-    """Return ``any_element`` for a filter. It is False for a filter on which it has no effect."""
-    has_lists = bool(expression) and (get_origin(row) is dict or may_select_in_list(expression))
-    return has_lists and await ctx.agent.has_default(FILTER_ANY_ELEMENT)
-
-
-async def filtered(ctx: Context, rows: list[Any], options: ReadOptions, row: Any) -> Sequence[Any]:
+async def filtered(rows: list[Any], options: ReadOptions, row: Any) -> Sequence[Any]:
     """Apply ``?filter=``. ``row``: the rows' type. Raises BadRequest."""
-    return await matching(rows, await filter_of(ctx, options, row))
+    return await matching(rows, await filter_of(options, row))
 
 
 async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
@@ -210,7 +202,7 @@ async def rows_response[T](
     may depend only on the row and the URL. ``row`` is the type that ``shape`` returns, if ``?filter=`` applies.
     ``transform`` is applied before ``shape``. It may depend on anything, so it disables caching.
     """
-    matches = None if row is None else await filter_of(ctx, result.options, row)
+    matches = None if row is None else await filter_of(result.options, row)
     rows = result.raw or []
     # Sorting by distance from another node also depends on that node's row.
     is_cacheable = transform is None and result.options.near in ("", "_agent") and len(rows) <= CACHED_ROWS_MAX
@@ -219,19 +211,17 @@ async def rows_response[T](
         kept = typed_rows(batch, kind) if keep is None else filter(keep, typed_rows(batch, kind))
         return list(map(shape, kept if transform is None else map(transform, kept)))
 
-    any_element = matches is not None and await _tests_each_element(ctx, result.options.filter, row)
-    key = f"any element {request.raw_path}" if any_element else request.raw_path
-    body = ctx.rendered.get(key, rows) if is_cacheable else None
+    body = ctx.rendered.get(request.raw_path, rows) if is_cacheable else None
     if body is None:
-        variant = (_variant(request), any_element) if transform is None and isinstance(rows, PagedRows) else None
+        variant = _variant(request) if transform is None and isinstance(rows, PagedRows) else None
         ordered = rows if order is None else await sorted_rows(rows, kind, order)
         response = await list_response(ordered, shape_all, result.headers, variant, matches)
         if not (is_cacheable and isinstance(response, web.Response)):
             return response
-        ctx.rendered.put(key, rows, cast(bytes, response.body))
+        ctx.rendered.put(request.raw_path, rows, cast(bytes, response.body))
     else:
         response = json_response(body, headers=result.headers)
-    if result.query is not None and (matches is None or not may_select_in_list(result.options.filter)):
+    if result.query is not None:
         record_query(request, *result.query)
     return response
 

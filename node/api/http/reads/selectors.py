@@ -27,7 +27,7 @@ EXPRESSION_CHARS_MAX = 64 * 1024
 FILTERS_MAX = 256
 CACHED_CHARS_MAX = 1024 * 1024
 CACHED_INSTRUCTIONS_MAX = 2 * REGEX_INSTRUCTIONS_MAX
-_FILTERS: dict[tuple[str, Any, bool], tuple[RowFilter, int]] = {}
+_FILTERS: dict[tuple[str, Any], tuple[RowFilter, int]] = {}
 """The most recently compiled filters, each with the instructions of its regular expressions."""
 _field_types = cache(get_type_hints)
 
@@ -38,19 +38,19 @@ _UNFILTERED = frozenset({"Definition"})
 """Fields that Consul's filters do not support either, because their content varies from row to row."""
 
 
-async def row_filter(expression: str, row: Any, *, any_element: bool = False) -> RowFilter:
+async def row_filter(expression: str, row: Any) -> RowFilter:
     """Return the predicate of an expression. ``row``: the rows' type, a TypedDict or a Struct.
 
     Raises BadFilter unless each comparison fits the type.
     """
-    if known := _FILTERS.get((expression, row, any_element)):
+    if known := _FILTERS.get((expression, row)):
         return known[0]
     first = None
     instructions = 0
 
     def validate(comparison: Comparison) -> Any:
         nonlocal instructions
-        zero = _validate(comparison, row, any_element=any_element)
+        zero = _validate(comparison, row)
         instructions += _instructions(comparison)
         if instructions > REGEX_INSTRUCTIONS_MAX:
             raise BadFilter(
@@ -59,7 +59,7 @@ async def row_filter(expression: str, row: Any, *, any_element: bool = False) ->
             )
         return zero
 
-    for step in compile_in_steps(expression, validate, length_max=EXPRESSION_CHARS_MAX, any_element=any_element):
+    for step in compile_in_steps(expression, validate, length_max=EXPRESSION_CHARS_MAX):
         first = step
         await pause()
     pause_at = 0.0
@@ -75,7 +75,7 @@ async def row_filter(expression: str, row: Any, *, any_element: bool = False) ->
                 pause_at = perf_counter() + PAUSE_EVERY_S
         return bool(outcome)
 
-    _FILTERS[expression, row, any_element] = matches, instructions
+    _FILTERS[expression, row] = matches, instructions
     while _is_cache_full():
         del _FILTERS[next(iter(_FILTERS))]
     return matches
@@ -101,7 +101,7 @@ async def matching(items: Sequence[Any], matches: RowFilter | None) -> Sequence[
     return items if matches is None else [item for item in items if await matches(item)]
 
 
-def _validate(comparison: Comparison, row: Any, *, any_element: bool) -> Any:
+def _validate(comparison: Comparison, row: Any) -> Any:
     """Validate a comparison. Raises BadFilter.
 
     Rows may omit a numeric or boolean field whose value is zero. For such a field, return that value.
@@ -109,9 +109,7 @@ def _validate(comparison: Comparison, row: Any, *, any_element: bool) -> Any:
     kind = row
     is_struct_field = True
     for depth, part in enumerate(comparison.path):
-        is_struct_field = is_struct_field and (
-            _has_fields(kind) or (any_element and get_origin(kind) in (list, tuple))
-        )
+        is_struct_field = is_struct_field and (_has_fields(kind) or get_origin(kind) in (list, tuple))
         kind = _field(kind, part)
         if kind is None:
             raise BadFilter(f'Selector "{".".join(comparison.path[: depth + 1])}" is not valid')

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator
 
-from node.api.http.reads.call_evidence import call_evidence, evidence_of_older_servers
+from node.api.http.reads.call_evidence import call_evidence
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
 from node.api.http.requests.context import Context
 from node.backend.fairness.scheduler import batches
@@ -38,7 +38,7 @@ async def wildcard_effects(viewer: Viewer, change: WildcardChange, since: float)
     if not change.services:
         return []
     ctx = viewer.ctx
-    known = await call_evidence(ctx, change.services, ()) or await evidence_of_older_servers(ctx, change.services)
+    known = await call_evidence(ctx, change.services, ())
     pairs = [pair for pair in known.pairs if pair.destination in change.services and viewer.sees(pair)]
     effects: list[Effect] = []
     async for batch in batches([pair for pair in pairs if pair.calls and pair.last_call >= since]):

@@ -11,7 +11,6 @@ Validation happens where writes arrive, so data that is already stored keeps wor
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,7 +18,6 @@ from msgspec.structs import replace
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
 from node.backend.new_defaults import has_default
-from node.errors import Unsupported
 from raftstate.entries import INTENTIONS, KINDS, BadEntry
 from raftstate.entries.affected import references_in
 from raftstate.entries.any_case import AnyCaseEntries
@@ -74,9 +72,8 @@ def related_parameters(changes: Iterable[Any]) -> dict[str, Any]:
 async def _related(ctx: Context, changes: Iterable[Any]) -> tuple[Entries, dict[str, str], bool]:
     """Return at least the related entries and L7 intentions, and whether case is ignored."""
     if not ctx.is_remote:  # another datacenter does not reveal which entries refer to which
-        with suppress(Unsupported):  # up to 0.13.0
-            related = (await ctx.unfiltered.query("config.related", related_parameters(changes))).value
-            return _by_key(related["Entries"]), related["HttpIntentions"], related["IgnoresCase"]
+        related = (await ctx.unfiltered.query("config.related", related_parameters(changes))).value
+        return _by_key(related["Entries"]), related["HttpIntentions"], related["IgnoresCase"]
     stored = (await ctx.unfiltered.query("config.list", {})).value
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: _destination(row) for row in rows if needs_http(row)}

@@ -57,7 +57,7 @@ async def _invalid_filters(service: str, resolver: Mapping[str, Any]) -> list[st
     warnings = []
     for subset, expression in _filters(resolver).items():
         try:
-            await row_filter(expression, InstanceHealth, any_element=True)
+            await row_filter(expression, InstanceHealth)
         except BadFilter as error:
             warnings.append(_warning(service, f"the Filter of subset {subset!r} may select no instance: {error}"))
     return warnings

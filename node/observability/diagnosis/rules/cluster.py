@@ -10,6 +10,7 @@ from typing import Any
 from node.backend.protocol import access_settings
 from node.backend.protocol.consensus_rpcs import ServerState
 from node.backend.protocol.external_rpcs import NO_AGENT
+from node.backend.protocol.old_releases import OLD_RELEASE
 from node.backend.protocol.operator_rpcs import LinkStatus
 from node.backend.protocol.peering_rpcs import state_of
 from node.backend.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
@@ -147,7 +148,7 @@ def _failed_state(evidence: Evidence, node: str) -> str:
 def _server_state(evidence: Evidence, node: str, case: Case) -> dict[str, Any]:
     """Return the arguments that describe a server which does not respond to the leader."""
     if node in evidence.rejected_nodes:
-        return {"state": "rejected or down, and last ran Lictor 0.10.0 or older", **as_reported(evidence, node, case)}
+        return {"state": f"rejected or down, and last ran {OLD_RELEASE}", **as_reported(evidence, node, case)}
     address = evidence.consensus.unreachable.get(node)
     state = _failed_state(evidence, node)
     if address is None and state == _RUNNING:

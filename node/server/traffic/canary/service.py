@@ -11,12 +11,10 @@ from node.server.traffic.canary.entries import Entry, resolver_for, splitter_for
 from raftstate.entries.compiler import RESOLVER, SPLITTER
 from raftstate.model.rows.canary import BY_EDIT, Canary
 from raftstate.model.rows.catalog import CRITICAL, PASSING, InstanceHealth
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT
 from raftstate.model.values.filter import compile_filter
 from raftstate.state import commands as c
 from raftstate.state.canaries import Canaries
 from raftstate.state.families import run_query
-from raftstate.state.levels import has_default
 from raftstate.state.store import Store
 from raftstate.state.stored_names import find_entry
 
@@ -52,7 +50,7 @@ class Service:
         """Return the sidecars that a subset's filter selects. Raises BadFilter."""
         if not expression:
             return [row for row, _ in self._sidecars]
-        matches = compile_filter(expression, any_element=has_default(self.store, FILTER_ANY_ELEMENT))
+        matches = compile_filter(expression)
         return [row for row, fields in self._sidecars if matches(fields)]
 
     def count_healthy(self, expression: str) -> int:

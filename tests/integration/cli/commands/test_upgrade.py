@@ -10,12 +10,11 @@ from typing import Any
 import pytest
 
 from cli.commands.upgrade import command as upgrade
-from cli.commands.upgrade.changes import NOTES, PREVIOUS_RELEASE
+from cli.commands.upgrade.changes import NOTES
 from cli.commands.upgrade.command import Member, upgrade_order
 from cli.main import main
-from node.version import LICTOR_VERSION
+from node.version import LICTOR_VERSION, PREVIOUS_RELEASE
 from raftstate.model.rows.new_defaults import ALL_NAMES
-from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS
 from tests.support.api.fake_agent import FakeAgent, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
@@ -193,7 +192,7 @@ def test_nothing_is_upgraded_while_a_node_is_unreachable(
 @pytest.mark.parametrize(
     "words", [("--", "touch done"), ("-node", "server-2", "--", "touch done"), ("-dry-run",), ("-finalize",)]
 )
-@pytest.mark.parametrize(("old", "has_failed"), [("0.12.0", False), ("0.9.0", True)])
+@pytest.mark.parametrize(("old", "has_failed"), [("0.13.0", False), ("0.9.0", True)])
 def test_nothing_happens_beside_a_member_older_than_the_previous_release(
     cluster: Cluster, fake: FakeAgent, capsys: pytest.CaptureFixture[str], words: Any, old: str, has_failed: bool
 ) -> None:
@@ -208,7 +207,7 @@ def test_nothing_happens_beside_a_member_older_than_the_previous_release(
 
 
 def test_a_dry_run_cannot_begin_at_an_older_release(fake: FakeAgent, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(fake, "-dry-run", "-from", "0.12") == 1
+    assert run(fake, "-dry-run", "-from", "0.13") == 1
     assert "rolling-upgrade.md#upgrade-from-an-older-release" in capsys.readouterr().err
 
 
@@ -251,7 +250,7 @@ def test_a_dry_run_says_what_it_could_not_read(
     reply: Any, cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert "No object behaves differently" in preview_of({}, capsys, cluster)
-    out = preview_of({"/v1/config/terminating-gateway": reply}, capsys, cluster)
+    out = preview_of({"/v1/config/mesh": reply}, capsys, cluster)
     assert ("Not everything was checked" in out, "No object behaves differently" in out) == (True, False)
 
 
@@ -265,11 +264,14 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
 
 
-def test_a_dry_run_names_each_retired_default_that_is_off(
+def test_a_dry_run_names_each_subset_whose_negated_filter_changes(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out = preview_of({"/v1/operator/new-defaults": ["wait-for-app"]}, capsys, cluster)
-    for name, default in RETIRED_DEFAULTS.items():
-        is_named = f"- default {name}: it is off, and will always apply: {default.cost}" in out
-        assert is_named == (name != "wait-for-app")
-    assert 'To prepare: to keep the former behavior, set DrainTimeout = "0s"' in out
+    changed = ['Checks.Status != "passing"', "Checks.Notes is empty", 'Service.Port == 1 or "a" not in Checks.Name']
+    same = ['not Checks.Status == "critical"', 'Service.Meta.v != "1"', '"a" not in Service.Tags', "Checks is empty"]
+    subsets = {f"s{number}": {"Filter": text} for number, text in enumerate((*changed, *same, ""))}
+    replies = {"/v1/config/service-resolver": [{"Name": "db", "Subsets": subsets}, {"Name": "web"}]}
+    assert "No object behaves differently" in preview_of(replies, capsys, cluster)
+    out = preview_of(replies | {"/v1/operator/new-defaults": []}, capsys, cluster)
+    assert "- default filter-any-element: it is off, and will always apply" in out
+    assert [text for text in (*changed, *same) if f"by the filter: {text}" in out] == changed

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from proxy.config.configuration import Configuration
-from proxy.control.older_agents import compatible_counts
 from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
@@ -29,7 +28,6 @@ from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
 from tests.support.nodes.released import (
-    V0_13,
     command,
     released,
 )
@@ -215,7 +213,7 @@ def test_the_previous_release_can_parse_a_full_report() -> None:
         "parser.loads(sys.stdin.buffer.read(), SidecarTraffic)"
     )
     report = to_json(reports.report_if_due(10.0))
-    done = subprocess.run(command(released(V0_13), "-c", script), input=report, capture_output=True, check=False)
+    done = subprocess.run(command(released(), "-c", script), input=report, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
 
 
@@ -238,14 +236,6 @@ def test_fine_latencies_and_breakdowns_are_reported() -> None:
     assert to_json(report()).count(b"FineLatency") == 2
     assert report().breakdown == rows[:1]
     assert report(breakdowns=("api",)).breakdown == rows
-
-
-def test_release_0_13_gets_no_patterns() -> None:
-    requests = (ObservedRequest("GET", "/a", 1.0, once=True), ObservedRequest("GET", "", 2.0, "/b/{n}"))
-    counts = CallerCounts("web", requests=requests)
-    assert compatible_counts(counts, Watch(1.0, path_patterns=True)).requests == requests
-    older_requests = compatible_counts(counts, Watch(1.0)).requests
-    assert to_json(older_requests) == b'[{"Method":"GET","Path":"/a","Last":1.0},{"Last":2.0}]'
 
 
 class WithManyPaths(Counted):

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cli.commands.upgrade.changes import _services_that_fail_their_checks
 from node.agent.proxy_config.cache.sidecars import SidecarCache
 from node.agent.proxy_config.mesh_gateway import _routes_of
 from node.agent.proxy_config.plan_instances import PlanInstances
@@ -39,7 +38,6 @@ from raftstate.model.rows.catalog import (
     InstanceHealth,
     Node,
     ServiceInstance,
-    ServiceProxy,
     Weights,
 )
 from raftstate.model.rows.certificates import Revocation
@@ -67,7 +65,7 @@ def row(*checks: Check, port: int = 1, weights: Weights = Weights()) -> Instance
 
 @pytest.mark.parametrize(
     ("version", "when_silent"),
-    [("0.1.0", NEVER), ("0.9.0", NEVER), ("0.10.0", NEVER), ("0.11.0", LAST_RESORT), ("1.0.0", LAST_RESORT)],
+    [("0.1.0", NEVER), ("0.9.0", NEVER), ("0.13.0", NEVER), ("0.14.0", LAST_RESORT), ("1.0.0", LAST_RESORT)],
 )
 def test_a_rejected_node_is_no_last_resort_because_its_sidecars_miss_new_denials(
     version: str, when_silent: Eligibility
@@ -112,14 +110,6 @@ def test_each_state_here_and_in_a_peer(
 ) -> None:
     for seen in (instance, exported_instance(exported_instance(instance))):
         assert (eligibility(seen), eligibility(seen, uses_failing=True)) == (usual, with_failing)
-
-
-@pytest.mark.parametrize(("version", "expected"), [("0.13.0", LAST_RESORT), ("0.14.0", NEVER), ("0.130.0", NEVER)])
-def test_a_failure_may_be_stale_at_an_agent_that_reruns_no_checks(version: str, expected: Eligibility) -> None:
-    node = Node("n", "10.0.0.1", meta={VERSION_META: version})
-    assert eligibility(exported_instance(replace(row(FAILS), node=node))) is expected
-    assert eligibility(replace(row(MAINTENANCE), node=node)) is NEVER
-    assert eligibility(replace(row(WARNS, weights=WEIGHTLESS), node=node)) is NEVER
 
 
 def test_only_passing_counts_a_warning_as_a_failure() -> None:
@@ -258,15 +248,3 @@ async def test_a_ttl_that_expires_while_the_agent_is_down_fails_only_after_anoth
         assert node.agent.local.checks["c"].row.status == CRITICAL
         await eventually(lambda: rating(node), equals=[LAST_RESORT])
         await eventually(lambda: rating(node), equals=[NEVER])
-
-
-def test_the_upgrade_names_the_services_that_will_lose_their_calls() -> None:
-    def named(*rows: InstanceHealth) -> list[str]:
-        gateways = [("egress", {"Services": [{"Name": "db"}]})]
-        sidecars = [(item, ServiceProxy("api", local_service_port=80)) for item in rows]
-        external = [replace(item, service=replace(item.service, service="db")) for item in rows]
-        inventory: Any = SimpleNamespace(entries=lambda _: gateways, sidecars=sidecars, instances=external)
-        return [item.name for item in _services_that_fail_their_checks(inventory)]
-
-    assert named(row(FAILS), row(MAINTENANCE)) == ["api", "db"]
-    assert named(row(FAILS), row()) == named(row(SILENT)) == named(row(MAINTENANCE)) == []

@@ -11,7 +11,7 @@ from node.backend.selection.proxy_settings import selector
 from node.server.traffic.canary.service import Service
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
 from raftstate.state.virtual_addresses import VirtualAddresses
 from tests.support.state.log import Log
@@ -129,21 +129,16 @@ def test_a_split_name_takes_the_protocol_of_its_targets(level: int) -> None:
     assert log.ask("discovery.chain", service="shop").value.protocol == ("http" if level == AS_CONSUL_LEVEL else "")
 
 
-def test_a_subset_negates_each_check_only_with_the_new_default() -> None:
+def test_a_subset_negates_each_check_also_for_agents_that_need_the_flag() -> None:
     log = Log()
     log.node("n1")
     log.sidecar("n1", "proxy", "db")
     log.do(c.RegisterCheck(Check("n1", "slow", status="warning", service_id="proxy")))
     resolver = {"Subsets": {"slow": {"Filter": 'Checks.Status != "passing"'}}, "DefaultSubset": "slow"}
     (instance,) = log.ask("health.connect", service="db").value
-    for command, is_selected in (
-        (c.SetConfigEntry("service-resolver", "db", resolver), False),
-        (opt_in(FILTER_ANY_ELEMENT), True),
-    ):
-        log.do(command)
-        chain = log.ask("discovery.chain", service="db")
-        (target,) = chain.value.targets.values()
-        assert (selector(target)(instance), chain.index) == (is_selected, log.index)
+    log.do(c.SetConfigEntry("service-resolver", "db", resolver))
+    (target,) = log.ask("discovery.chain", service="db").value.targets.values()
+    assert (selector(target)(instance), target.any_element) == (True, True)
 
 
 def test_a_split_to_another_spelling_of_its_own_name_is_not_split_again() -> None:

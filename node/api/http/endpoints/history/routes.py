@@ -53,7 +53,6 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
         _number(request, "before"),
         _text(request, "author"),
         _switch(request, "brief"),
-        rpcs.VERSION,
     )
     outage = "" if query.stale else await outage_of(ctx)
     if outage not in ("", NO_SERVER):  # no election can help, and the search would wait for its whole timeout

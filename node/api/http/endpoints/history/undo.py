@@ -35,7 +35,7 @@ class Undo:
     def __init__(self, ctx: Context, request: web.Request, plan: h.PlanUndo) -> None:
         self._ctx = ctx
         self._request = request
-        self._plan = replace(plan, token=caller_token.get(), version=h.VERSION)
+        self._plan = replace(plan, token=caller_token.get())
         self._operation = ""
         self._request_ids: Iterator[str] | None = None
         self._has_written = False

@@ -42,7 +42,7 @@ def test_an_expulsion_ends_a_drain(steps: list[tuple[SidecarUpstream, tuple[Revo
 @pytest.mark.parametrize(("node", "closes"), [("host-1", True), ("host-2", False)])
 def test_a_linked_cluster_s_revocation_on_a_node_spares_the_same_id_elsewhere(node: str, closes: bool) -> None:
     upstream = replace(SERVING, endpoints=(replace(INSTANCE, cluster="dc2"),))
-    revoked = [Revocation("serial", serial, "db-1", node=node, service_id="*") for serial in ("0a", "0b")]
+    revoked = [Revocation("serial", serial, "db-1", node=node) for serial in ("0a", "0b")]
     assert bool(revocations_for(upstream, revoked, "dc2")) is closes
     assert revocations_for(upstream, revoked[:1], "dc2") == revocations_for(upstream, revoked, "dc2")
 

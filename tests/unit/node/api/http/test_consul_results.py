@@ -11,7 +11,7 @@ from typing import Any
 from cli.main import main
 from raftstate.entries.lint import ClusterView, warnings_about
 from raftstate.model.levels import LEVEL
-from raftstate.model.rows.new_defaults import FILTER_ANY_ELEMENT, NAMES_IGNORE_CASE, NewDefault
+from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE, NewDefault
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY
 from tests.support.api.acl import ask, guarded, token_with
@@ -28,27 +28,25 @@ def instance(node: str, service: str, *statuses: str) -> dict[str, Any]:
 async def opt_in(node: Node, default: NewDefault) -> None:
     await node.backend.apply(c.KVSet(KEY, b"%d" % LEVEL))
     await put(node, "/v1/config", {"Kind": "mesh", "NewDefaults": {default.name: True}})
-    await eventually(lambda: node.agent.has_default(default))
 
 
-async def test_negated_filters_change_their_meaning_only_with_the_new_default(tmp_path: Path) -> None:
+async def test_negated_filters_hold_for_any_element_in_a_cluster_that_has_not_recorded_that(tmp_path: Path) -> None:
     meanings = {
-        'Checks.Status != "passing"': ("bare", "mixed"),
-        'Checks.Status != "critical"': ("bare good", "good mixed"),
-        '"pass" not in Checks.Status': ("bare", "mixed"),
-        'Checks.Status not matches "^p"': ("bare", "mixed"),
-        "Checks.Notes is empty": ("bare good", "good mixed"),
-        'not Checks.Status == "critical"': ("bare good", "bare good"),
-        'Service.Proxy.Upstreams.DestinationName != "db"': ("bare good mixed", ""),
+        'Checks.Status != "passing"': "mixed",
+        'Checks.Status != "critical"': "good mixed",
+        '"pass" not in Checks.Status': "mixed",
+        'Checks.Status not matches "^p"': "mixed",
+        "Checks.Notes is empty": "good mixed",
+        'not Checks.Status == "critical"': "bare good",
+        'Service.Proxy.Upstreams.DestinationName != "db"': "",
     }
     async with serving(tmp_path) as node:
         for name, *statuses in (("bare",), ("good", "passing"), ("mixed", "passing", "critical")):
             await put(node, "/v1/catalog/register", instance(name, "web", *statuses))
-        for column in (0, 1):
-            for expression, names in meanings.items():
-                rows = await node.get("/v1/health/service/web", params={"stale": "", "filter": expression})
-                assert " ".join(row["Node"]["Node"] for row in rows) == names[column], expression
-            await opt_in(node, FILTER_ANY_ELEMENT)
+        assert await node.get("/v1/operator/new-defaults?recorded") == []
+        for expression, names in meanings.items():
+            rows = await node.get("/v1/health/service/web", params={"stale": "", "filter": expression})
+            assert " ".join(row["Node"]["Node"] for row in rows) == names, expression
 
 
 async def test_lists_of_services_omit_hidden_nodes(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ import pytest
 from cli.commands.check import cluster
 from cli.commands.check.diagnosis import diagnosed
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, ServerState, SlowServer
-from node.backend.protocol.old_releases import REJECTED_OUTPUT, too_old
+from node.backend.protocol.old_releases import rejected_output, too_old
 from node.observability.diagnosis.evidence import Servers
-from raftstate.model.rows.catalog import SERF_HEALTH, Check
+from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META, Check, Node
 from tests.support.diagnosis.evidence import diagnose
 
 UNIT = {"UnitState": "activating (auto-restart)", "IsExpected": True, "IsRunning": False}
@@ -74,11 +74,12 @@ def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):
 def test_a_rejected_release_is_named_instead_of_the_network():
     probed = [ProbedServer("b", "", ServerState.HAS_LEADER, too_old("b"))]
     (cut_off,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
-    checks = [Check(node, SERF_HEALTH, output=REJECTED_OUTPUT) for node in "cd"]
+    output = rejected_output(Node("c", "", meta={VERSION_META: "0.13.0"}))
+    checks = [Check(node, SERF_HEALTH, output=output) for node in "cd"]
     failed = diagnose(servers=Servers(frozenset("abc")), checks=checks, rejected_nodes=frozenset("cd")).problems
     assert {problem.code for problem in failed} == {"server-down", "agent-down"}
     for problem in (cut_off, *failed):
-        assert "0.10.0 or older" in problem.text
+        assert "Lictor before 0.14.0" in problem.text or "Lictor 0.13.0" in problem.text
         assert "#upgrade-from-an-older-release" in problem.remedy
 
 
