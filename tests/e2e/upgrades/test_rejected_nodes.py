@@ -67,7 +67,7 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
 
         await running.clients.pop("client-1").stop()
         old["client-1"] = Agent(released(V0_13), running.config.path, "client-1")
-        await eventually(lambda: "0.13.0" in server.core.store().checks.rows["client-1", SERF_HEALTH].output)
+        await eventually(lambda: "0.13 or older" in server.core.store().checks.rows["client-1", SERF_HEALTH].output)
 
 
 def is_stored(running: Cluster, text: str) -> bool:

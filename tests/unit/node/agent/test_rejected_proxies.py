@@ -23,9 +23,9 @@ OLD_HEADERS = {name: value for name, value in PROXY_HEADERS.items() if name != S
 LINE = {"Version": 1, "Registered": False, "TokenError": TOO_OLD, "Upstreams": []}
 
 
-async def open_old(node: Node, *flags: str) -> Any:
+async def open_old(node: Node, *flags: str, http_status: int = 200) -> Any:
     path = f"/v1/agent/connect/proxy/{SIDECAR}/stream"
-    return await node.stream(path, SERVER_SIDECAR, 200, **OLD_HEADERS, **dict.fromkeys(flags, "1"))
+    return await node.stream(path, SERVER_SIDECAR, http_status, **OLD_HEADERS, **dict.fromkeys(flags, "1"))
 
 
 async def test_a_running_proxy_is_told_to_close_its_calls_and_its_check_says_why(tmp_path: Path) -> None:
@@ -40,9 +40,10 @@ async def test_a_running_proxy_is_told_to_close_its_calls_and_its_check_says_why
         assert status(node)[0] == "passing"
 
 
-async def test_a_starting_proxy_gets_the_line_and_is_not_registered(tmp_path: Path) -> None:
+async def test_a_starting_proxy_gets_an_error_and_the_line_if_it_keeps_running(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
+        await open_old(node, STARTING_HEADER, http_status=400)
         stream = await open_old(node, STARTING_HEADER)
         assert json.loads(await stream.content.readline()) == LINE
         assert SIDECAR not in node.agent.local.services
