@@ -207,21 +207,14 @@ def denial_filter(policies: dict[str, EnvoyConfig]) -> EnvoyConfig:
     return {"@type": NETWORK_RBAC_TYPE, "stat_prefix": "revoked", "rules": {"action": "DENY", "policies": policies}}
 
 
-def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> bool:
+def is_revoked(service: str, instance: str, revocations: Iterable[Revocation], node: str = "") -> bool:
     """Whether an instance is revoked."""
-    return any(
-        (revocation.kind == "service" and revocation.value == service)
-        or (revocation.kind == "instance" and revocation.value == instance and revocation.service in ("", service))
-        for revocation in revocations
-    )
+    return any(row.revokes(service, instance, node) for row in revocations)
 
 
 def is_endpoint_revoked(endpoint: Endpoint, snapshot: Snapshot) -> bool:
     """Whether an upstream's instance is revoked by its own cluster."""
-    revocations = snapshot.revocations_of(endpoint.cluster)
-    if any(row.is_for(endpoint.node, endpoint.service_id) for row in revocations):
-        return True
-    return is_revoked(endpoint.service, endpoint.service_id, revocations)
+    return is_revoked(endpoint.service, endpoint.service_id, snapshot.revocations_of(endpoint.cluster), endpoint.node)
 
 
 def principal(source: Source, snapshot: Snapshot, *, any_case: bool = False) -> EnvoyConfig:

@@ -132,7 +132,7 @@ def _check_name(kind: str, name: str) -> None:
 
 
 def _check_revoked(request: LeafRequest, instance: str, revocations: Iterable[Revocation]) -> None:
-    matches = [row for row in revocations if _forbids(row, request, instance)]
+    matches = [row for row in revocations if row.revokes(request.service, instance, request.node)]
     if not matches:
         return
     row = min(matches, key=lambda row: row.is_expired)  # one with the operator's reason, if there is any
@@ -142,15 +142,6 @@ def _check_revoked(request: LeafRequest, instance: str, revocations: Iterable[Re
         reason="revoked",
         http_status=403,
     )
-
-
-def _forbids(row: Revocation, request: LeafRequest, instance: str) -> bool:
-    if row.is_for(request.node, instance):
-        return True
-    if row.kind == "service":
-        return row.value == request.service
-    is_for_instance = row.kind == "instance" and instance != "" and row.value == instance
-    return is_for_instance and row.service in ("", request.service)
 
 
 def _check_registered(request: LeafRequest, registered_service: str | None) -> None:

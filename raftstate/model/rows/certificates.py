@@ -87,6 +87,14 @@ class Revocation(Row, frozen=True):
         """Whether it revokes a certificate that had already expired."""
         return bool(self.node) and self.reason == EXPIRED_REASON
 
+    def revokes(self, service: str, instance: str, node: str = "") -> bool:
+        """Whether it applies to an instance, whatever its certificate. ``instance`` and ``node`` may be unknown."""
+        if self.kind == "service":
+            return self.value == service
+        if self.kind == "instance":
+            return instance != "" and self.value == instance and self.service in ("", service)
+        return self.is_for(node, instance)
+
     def is_for(self, node: str, instance: str) -> bool:
         """Whether it revokes this instance, and none with its ID on other nodes."""
         return bool(self.node) and (self.node, self.service or self.service_id) == (node, instance)
