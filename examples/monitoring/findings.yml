@@ -199,6 +199,21 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the peer <name> has changed, but that cannot be stored: <error>", action: "lictor status shows the details; lictor peering generate-token -name <name>"}
+      - alert: LictorFindingRevocationsTooMany
+        expr: 'lictor_finding{code="revocations-too-many", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<reader> lacks some revocations of <publisher>, because they exceed <limit>. Those identities can still call there", action: "lictor status shows the details; in <publisher>, find revocations whose certificates have expired, and that can obtain no new ones: lictor identity list. Remove them with: lictor identity restore"}
+      - alert: LictorFindingRevocationsTooFast
+        expr: 'lictor_finding{code="revocations-too-fast", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<reader> lacks some revocations of <publisher>, because they change faster than it may store them", action: "lictor status shows the details; in <publisher>, stop what keeps revoking and restoring identities. The rest then arrives within two minutes"}
+      - alert: LictorFindingRevocationsNeedUpgrade
+        expr: 'lictor_finding{code="revocations-need-upgrade", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<reader> may lack the newest revocations of <publisher>, because they exceed <limit>. Those identities can then still call there", action: "lictor status shows the details; upgrade both clusters, and run in each: lictor upgrade -finalize"}
       - alert: LictorFindingProxyOutOfFiles
         expr: 'lictor_finding{code="proxy-out-of-files", severity="problem"}'
         for: 1m

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.state.linked_trust import LINKED_TRUST, LinkedTrusts
+from raftstate.state.linked_trust import LINKED_REVOCATIONS, LINKED_TRUST, LinkedTrusts
 from raftstate.state.links import LINKS, Links
 from raftstate.state.peerings import PEERINGS, DeletedPeerings, Peerings
 from raftstate.state.replication import DISCARDED, RESTORED, STATE
@@ -35,6 +35,9 @@ def keep_federation(restored: Store, replaced: Store, index: int) -> None:
     _copy_rows(replaced.of(LinkedTrusts), restored.of(LinkedTrusts))
     if restored.of(LinkedTrusts).rows:
         restored.changes.record({LINKED_TRUST: index})
+    _copy_rows(replaced.linked_revocations, restored.linked_revocations)
+    if replaced.changed_at(LINKED_REVOCATIONS) or restored.changed_at(LINKED_REVOCATIONS):
+        restored.changes.record({LINKED_REVOCATIONS: index})
     state = replication_state(replaced)
     if state is not None:
         _copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))

@@ -1,4 +1,4 @@
-"""The mesh roots and revocations of linked clusters, and what this cluster publishes to them.
+"""The mesh roots and revocations of linked clusters. `published_trust` has the opposite direction.
 
 A stored row counts only while its link exists, so removing a link ends the trust in the same log entry.
 """
@@ -6,18 +6,15 @@ A stored row counts only while its link exists, so removing a link ends the trus
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.certificates import Revocation
-from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import LinkedRevocation, LinkedTrust
 from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
-from raftstate.state import certificate_authority
-from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
-from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to
+from raftstate.state.commands import ChangeLinkedRevocations, DeleteLinkedTrust, SetLinkedTrust
 from raftstate.state.links import LINKS, Links
 from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.refusal import INVALID, Refused
@@ -29,8 +26,9 @@ from raftstate.state.table import Table, in_order
 LINKED_TRUST = ("linked-trust",)
 LINK_KEYS = (LINKS, PEERINGS)
 """The watch keys that change `linked_clusters`."""
-EXPIRED_REVOCATIONS_MAX = 1000
-"""They take a third of what a linked cluster stores for this one."""
+TRUST_KEYS = (LINKED_TRUST, *LINK_KEYS)
+"""The watch keys that change `trusted_rows`."""
+LINKED_REVOCATIONS = ("linked-revocations",)
 
 
 class LinkedTrusts(Table[str, LinkedTrust]):
@@ -108,43 +106,46 @@ def domain_problem(store: Store, row: LinkedTrust) -> str:
     return ""
 
 
+def change_revocations(step: Step, command: ChangeLinkedRevocations) -> bool:
+    """Add and remove revocations of a linked cluster. They may precede its roots."""
+    cluster, table = command.cluster, step.store.linked_revocations
+    if cluster not in linked_clusters(step.store):
+        raise Refused(INVALID, f"{describe_cluster(cluster)} is not linked")
+    for row in command.added:
+        step.put(table, LinkedRevocation(cluster, row), LINKED_REVOCATIONS)
+    for key in command.removed:
+        step.remove(table, (cluster, *key), LINKED_REVOCATIONS)
+    return True
+
+
 def delete(step: Step, command: DeleteLinkedTrust) -> bool:
-    """Delete the row of a cluster."""
-    return step.remove(step.store.of(LinkedTrusts), command.cluster, LINKED_TRUST)
+    """Delete the row and the revocations of a cluster."""
+    cluster, table = command.cluster, step.store.linked_revocations
+    for row in _revocations_of(step.store, cluster):
+        step.remove(table, (cluster, *row.key), LINKED_REVOCATIONS)
+    return step.remove(step.store.of(LinkedTrusts), cluster, LINKED_TRUST)
+
+
+def stored_clusters(store: Store) -> set[str]:
+    """Return the clusters of which anything is stored, linked or not."""
+    return store.of(LinkedTrusts).rows.keys() | store.linked_revocations.by_cluster.keys()
+
+
+def _revocations_of(store: Store, cluster: str) -> list[Revocation]:
+    buckets = store.linked_revocations.by_cluster.get(cluster)
+    return buckets.in_order() if buckets is not None else []
 
 
 def list_all(store: Store) -> ReadResult:
-    """The trust of all linked clusters."""
-    return store.result([replace(row, exported_services=()) for row in trusted_rows(store)], LINKED_TRUST, *LINK_KEYS)
+    """The trust of all linked clusters, each with its revocations."""
+    rows = [
+        replace(row, exported_services=(), revocations=(*row.revocations, *_revocations_of(store, row.cluster)))
+        for row in trusted_rows(store)
+    ]
+    return store.result(rows, *TRUST_KEYS, LINKED_REVOCATIONS)
 
 
-def published(store: Store, cluster: str) -> ReadResult:
-    """What the linked ``cluster`` needs in order to verify this one's identities; None until the CA has a root."""
-    bundle, trust = certificate_authority.roots(store).value, None
-    peer = peer_of(cluster)
-    if bundle.roots:
-        stored = store.of(LinkedTrusts).rows.get(cluster)
-        trust = MeshTrust(
-            bundle.trust_domain,
-            tuple(root.root_cert for root in bundle.roots),
-            tuple(map(_published_revocation, _needed(in_order(store.revocations.rows)))),
-            fingerprint(stored.roots[0]) if stored is not None else "",
-            tuple(exported_to(store, peer)) if peer else (),
-        )
-    exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
-    return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST, *exports)
-
-
-def _needed(revocations: Sequence[Revocation]) -> list[Revocation]:
-    """Leave out all but the newest revocations of expired certificates, which can open no new connection.
-
-    A linked cluster that has missed an omitted one may keep that certificate's open connections.
-    """
-    expired = sorted((row for row in revocations if row.is_expired), key=lambda row: row.create_index)
-    omitted = set(expired[:-EXPIRED_REVOCATIONS_MAX])
-    return [row for row in revocations if row not in omitted]
-
-
-def _published_revocation(row: Revocation) -> Revocation:
-    """Leave out the reason and the time. Envoy needs the node, since it cannot check an upstream's serial number."""
-    return Revocation(row.kind, row.value, row.service or row.service_id, node=row.node)
+def list_rows(store: Store) -> ReadResult:
+    """Like `list_all`, but each revocation is a row, so that a subscriber gets only those that change."""
+    trusts = [replace(row, exported_services=()) for row in trusted_rows(store)]
+    return store.result([*trusts, *in_order(store.linked_revocations.rows)], *TRUST_KEYS, LINKED_REVOCATIONS)

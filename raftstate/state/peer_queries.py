@@ -11,17 +11,17 @@ from msgspec.structs import replace
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS, port_protocols
 from raftstate.model.proxy.protocol import service_protocol
 from raftstate.model.rows.catalog import InstanceHealth
+from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.exported_instance import exported_instance
 from raftstate.model.rows.linked_trust import MeshTrust
 from raftstate.model.rows.mesh_gateway import MeshGateway
 from raftstate.model.rows.peering import ExportedService
 from raftstate.model.values.clusters import cluster_of
 from raftstate.model.values.name_case import name_key
-from raftstate.state import catalog_queries
+from raftstate.state import catalog_queries, published_trust
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.config_entries import StoredEntries, datacenter_of
 from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_splits, exported_to, is_exported
-from raftstate.state.linked_trust import published
 from raftstate.state.mesh_gateways import list_gateways
 from raftstate.state.peerings import Peerings
 from raftstate.state.port_tables import PORT_TABLES, ports_of
@@ -91,8 +91,18 @@ def _mesh_gateways(store: Store, peer: str) -> ReadResult:
     return store.result([replace(gateway, lan=gateway.wan) for gateway in result.value], *result.watch)
 
 
+def _trust_query(query: Callable[[Store, str], ReadResult]) -> PeerQuery:
+    return PeerQuery(lambda store, peer: query(store, cluster_of(peer=peer)), MeshTrust | None)
+
+
+def _revocations(store: Store, peer: str, buckets: str) -> ReadResult:
+    return published_trust.revocations(store, buckets)
+
+
 PEER_QUERIES: dict[str, PeerQuery] = {
-    "link.trust": PeerQuery(lambda store, peer: published(store, cluster_of(peer=peer)), MeshTrust | None),
+    "link.roots": _trust_query(published_trust.roots),
+    "link.trust": _trust_query(published_trust.whole_trust),
+    "link.revocations": PeerQuery(_revocations, list[Revocation], ("buckets",)),
     "mesh_gateway.list": PeerQuery(_mesh_gateways, list[MeshGateway]),
     "peering.exports": PeerQuery(_exports, list[ExportedService]),
     "peering.instances": PeerQuery(_all_instances, list[InstanceHealth]),

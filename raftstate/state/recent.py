@@ -12,36 +12,39 @@ InstanceKey = tuple[str, str]
 HISTORY_MAX = 1024
 
 
-class RecentKeys:
+class RecentKeys[K]:
     """The keys of the latest changes of one kind."""
 
     def __init__(self) -> None:
-        self._keys: deque[tuple[str, str]] = deque(maxlen=HISTORY_MAX)
+        self._keys: deque[K] = deque(maxlen=HISTORY_MAX)
         self.count = 0
 
-    def record(self, key: tuple[str, str]) -> None:
+    def record(self, key: K) -> None:
         """Record a change."""
         self.count += 1
         self._keys.append(key)
 
-    def since(self, count: int) -> set[tuple[str, str]] | None:
+    def since(self, count: int) -> set[K] | None:
         """Return what has changed after the first ``count`` changes; None if that is no longer known."""
         change_count = self.count - count
         return None if change_count > len(self._keys) else set(islice(reversed(self._keys), change_count))
 
 
 class RecentChanges:
-    """Recent changes to the catalog. Not part of the replicated state."""
+    """Recent changes to the catalog and the revocations. Not part of the replicated state."""
 
     def __init__(self) -> None:
-        self.instances = RecentKeys()
+        self.instances = RecentKeys[InstanceKey]()
         """Instances whose row, checks or node have changed. An empty ID means every instance of the node."""
-        self.names = RecentKeys()
+        self.names = RecentKeys[tuple[str, str]]()
         """(list, name): the changed entries of the lists ``nodes`` and ``services``."""
+        self.revocations = RecentKeys[tuple[str, str, str]]()
+        self.linked_revocations = RecentKeys[tuple[str, str, str, str]]()
 
-    def mark(self) -> Mark:
-        """Return the current position."""
-        return Mark(self, self.instances.count, self.names.count)
+    def mark(self, index: int = 0) -> Mark:
+        """Return the current position. ``index``: that of the store."""
+        counts = self.instances.count, self.names.count, self.revocations.count, self.linked_revocations.count
+        return Mark(self, *counts, index)
 
 
 class Mark(NamedTuple):
@@ -50,3 +53,6 @@ class Mark(NamedTuple):
     history: RecentChanges
     instances: int
     names: int
+    revocations: int
+    linked_revocations: int
+    applied_index: int

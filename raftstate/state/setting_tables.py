@@ -13,9 +13,12 @@ from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.autopilot import AutopilotConfig
-from raftstate.model.rows.certificates import CAConfig, CARoot, ExternalCaState, Revocation
+from raftstate.model.rows.certificates import CAConfig, CARoot, ExternalCaState, Revocation, RevocationKey
+from raftstate.model.rows.linked_trust import REVOCATION_ROWS_LEVEL, LinkedRevocation
 from raftstate.model.values.name_case import name_key
 from raftstate.model.wire import Row
+from raftstate.state.recent import RecentChanges
+from raftstate.state.revocation_buckets import RevocationBuckets
 from raftstate.state.table import Group, Table, UndoLog, ValueTable
 
 CA_CONFIG = "ca-config"
@@ -49,17 +52,59 @@ class SealedKeys(ValueTable[str, bytes]):
     name, row_type = "ca-sealed-keys", tuple[str, bytes]
 
 
-RevocationKey = tuple[str, str, str]
-"""(kind, service, value)"""
-
-
 class Revocations(Table[RevocationKey, Revocation]):
     """Revoked identities."""
 
     name, row_type, keyed_by = "revocations", Revocation, "kind service value"
 
+    def __init__(self, undo_log: UndoLog, recent: RecentChanges | None = None) -> None:
+        super().__init__(undo_log)
+        self._recent = recent or RecentChanges()
+        self.published = RevocationBuckets()
+        self.expired: dict[RevocationKey, Revocation] = {}
+        """Those of certificates that had already expired."""
+
+    def reindex(self, key: RevocationKey, old: Revocation | None, new: Revocation | None) -> None:
+        self._recent.revocations.record(key)
+        if old is not None:
+            self.published.remove(old.published())
+            self.expired.pop(key, None)
+        if new is not None:
+            self.published.add(new.published())
+            if new.is_expired:
+                self.expired[key] = new
+
     def digest_input(self, key: RevocationKey, row: Revocation) -> Any:
         return without_unused_fields(row)
+
+
+LinkedRevocationKey = tuple[str, str, str, str]
+"""The cluster, and then the `RevocationKey`."""
+
+
+class LinkedRevocations(Table[LinkedRevocationKey, LinkedRevocation]):
+    """The revocations of linked clusters."""
+
+    name, row_type, since_level = "linked-revocations", LinkedRevocation, REVOCATION_ROWS_LEVEL
+    keyed_by = "cluster revocation.kind revocation.service revocation.value"
+
+    def __init__(self, undo_log: UndoLog, recent: RecentChanges | None = None) -> None:
+        super().__init__(undo_log)
+        self._recent = recent or RecentChanges()
+        self.by_cluster: dict[str, RevocationBuckets] = {}
+
+    def reindex(self, key: LinkedRevocationKey, old: LinkedRevocation | None, new: LinkedRevocation | None) -> None:
+        self._recent.linked_revocations.record(key)
+        cluster = key[0]
+        if cluster not in self.by_cluster:
+            self.by_cluster[cluster] = RevocationBuckets()
+        buckets = self.by_cluster[cluster]
+        if old is not None:
+            buckets.remove(old.revocation)
+        if new is not None:
+            buckets.add(new.revocation)
+        if not buckets.rows:
+            del self.by_cluster[cluster]
 
 
 class Autopilot(Table[str, AutopilotConfig]):

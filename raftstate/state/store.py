@@ -14,7 +14,15 @@ from raftstate.state.kv_tables import Entries, LockDelays, Sessions, Tombstones,
 from raftstate.state.recent import RecentChanges
 from raftstate.state.request_table import Requests
 from raftstate.state.result import ReadResult
-from raftstate.state.setting_tables import Autopilot, CAConfigs, CARoots, ConfigEntries, Revocations, SealedKeys
+from raftstate.state.setting_tables import (
+    Autopilot,
+    CAConfigs,
+    CARoots,
+    ConfigEntries,
+    LinkedRevocations,
+    Revocations,
+    SealedKeys,
+)
 from raftstate.state.table import Table, UndoLog
 
 
@@ -40,7 +48,8 @@ class Store:
         self.ca_config = CAConfigs(self.undo_log)
         self.ca_roots = CARoots(self.undo_log)
         self.sealed_keys = SealedKeys(self.undo_log)
-        self.revocations = Revocations(self.undo_log)
+        self.revocations = Revocations(self.undo_log, self.recent)
+        self.linked_revocations = LinkedRevocations(self.undo_log, self.recent)
         self.kv = Entries(self.undo_log)
         self.kv_tombstones = Tombstones(self.undo_log)
         self.kv_tree_tombstones = TreeTombstones(self.undo_log)

@@ -24,7 +24,7 @@ from raftstate.model.rows.certificates import CARoots, Revocation
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kubernetes import KubernetesCluster, KubernetesPod, PodSummary, RoutedPod, ServiceSummary
 from raftstate.model.rows.kv import KVEntry
-from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.linked_trust import LinkedTrust, RevocationGap
 from raftstate.model.rows.mesh_gateway import GatewayCluster, MeshGateway
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import ServicePort
@@ -78,6 +78,10 @@ def _keyed_by(*attributes: str) -> Callable[[Any], str]:
 
 def _node_row_key(row: Any) -> str:
     return row.id if isinstance(row, ServiceInstance) else SINGLE_ROW_KEY
+
+
+def _linked_row_key(row: Any) -> str:
+    return row.cluster if isinstance(row, LinkedTrust) else SEPARATOR.join((row.cluster, *row.revocation.key))
 
 
 def _entry_key(entry: Any) -> str:
@@ -141,6 +145,8 @@ QUERIES: dict[str, QuerySpec] = {
         rules.REVOCATIONS, list[Revocation], _keyed_by("kind", "service", "value"), revokes_access=True
     ),
     "connect.linked_trust": QuerySpec(_CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True),
+    "connect.linked_rows": QuerySpec(_CATALOG, row_key=_linked_row_key, callers=Callers.AGENTS),
+    "connect.revocation_gaps": QuerySpec(_CATALOG, list[RevocationGap]),
     "kv.get": QuerySpec(rules.KEY, KVEntry | None, per_token=True),
     "kv.list": QuerySpec(rules.KEYS, list[KVEntry], _keyed_by("key"), per_token=True),
     "kv.several": QuerySpec(rules.KEYS, list[KVEntry], per_token=True),
@@ -188,6 +194,8 @@ QUERIES: dict[str, QuerySpec] = {
     "peering.for_peer": QuerySpec(_PEERING, callers=Callers.SERVERS),
     "exports.list": QuerySpec(_MESH),
     "exports.consumers": QuerySpec(_MESH),
+    "link.roots": QuerySpec(Unfiltered.NO_TOKEN, follows_link=True),
+    "link.revocations": QuerySpec(Unfiltered.NO_TOKEN, list[Revocation]),
     "link.trust": QuerySpec(Unfiltered.NO_TOKEN, follows_link=True),
     "link.instances": QuerySpec(Unfiltered.NO_TOKEN, list[InstanceHealth], _INSTANCE, follows_link=True),
     "mesh_gateway.list": QuerySpec(

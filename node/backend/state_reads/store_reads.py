@@ -15,6 +15,7 @@ from node.backend.state_reads.view_hub import ViewHub
 from node.backend.state_reads.views import canonical
 from node.errors import BadRequest, Refused, Unsupported
 from raftstate.state.catalog_queries import ChangedRows, changed_rows
+from raftstate.state.changed_revocations import changed_revocations
 from raftstate.state.families import BadQuery, queries, start_query
 from raftstate.state.migration_tables import OwnedByConsul
 from raftstate.state.result import ReadResult, Scan
@@ -95,11 +96,13 @@ class StoreReads:
 
     def mark(self) -> Mark:
         """Return a marker for the current state, for `changed`."""
-        return self._machine.store.recent.mark()
+        store = self._machine.store
+        return store.recent.mark(store.index)
 
     def changed(self, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedRows | None:
         """Return what has changed since a marker; None if the query must be rerun."""
-        return changed_rows(self._machine.store, name, params, mark)
+        store = self._machine.store
+        return changed_rows(store, name, params, mark) or changed_revocations(store, name, mark)
 
     def run_any_query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run any query. Raises Unsupported if its name or parameters are not those of this release."""

@@ -47,6 +47,7 @@ from raftstate.model.rows.canary import Canary
 from raftstate.model.rows.catalog import Check, InstanceHealth, ServiceInstance
 from raftstate.model.rows.exposed_key import ExposedKey
 from raftstate.model.rows.intention import ANY_PORT, AUDIT, Intention
+from raftstate.model.rows.linked_trust import RevocationGap
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.pods import SYNC_PREFIX
 
@@ -189,6 +190,7 @@ class Evidence:
     """By Kubernetes auth method: when its ``ServiceAccountJWT`` expires."""
     trusted_clusters: frozenset[str] = frozenset()
     """The linked clusters whose mesh roots are stored."""
+    revocation_gaps: Sequence[RevocationGap] = ()
     datacenters: Datacenters | None = None
     peerings: Peerings = field(default_factory=Peerings)
     route_traffic: Mapping[str, Sequence[RouteTraffic]] = field(default_factory=dict)

@@ -1,6 +1,6 @@
 """On the leader: follows the mesh roots and revocations of every linked cluster, and stores them in Raft.
 
-Until the cluster has a link, it runs no task.
+Until the cluster has a link, it runs no task. Roots are stored even if a limit keeps revocations out.
 
 It also stores whether each cluster works (`LinkedTrust.is_working`). That ends at once and returns only after
 `RENEWAL_GRACE_S`, so a link that flaps causes at most two writes in that time.
@@ -13,9 +13,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
-from functools import partial
 from typing import Any, cast
 
 import msgspec
@@ -28,22 +27,33 @@ from node.backend.interface import Backend, backend_of
 from node.errors import NodeError, Refused
 from node.host.x509 import are_confusable
 from node.jobs import ServerJob
+from node.server.mesh_ca.linked_revocations import RevocationCopier, WriteBudget
 from node.tasks import Tasks, wait_for_event
 from proxy.identity.ca_progress import RENEWAL_GRACE_S
 from proxy.net.jobs import record_success, rounds
 from raftstate.errors import RaftError
-from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.rows.linked_trust import (
+    COMPLETE,
+    REVOCATION_ROWS_LEVEL,
+    THROTTLED,
+    TRUST_BYTES_MAX,
+    LinkedTrust,
+    MeshTrust,
+)
 from raftstate.model.values.clusters import describe_cluster, peer_of
 from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state.certificate_authority import ROOTS_MAX
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
+from raftstate.state.levels import KEY as LEVEL_KEY
+from raftstate.state.levels import level_of
 from raftstate.state.linked_trust import (
     LINK_KEYS,
     LinkedCluster,
     LinkedTrusts,
     domain_problem,
     linked_clusters,
+    stored_clusters,
     trusted_rows,
 )
 from raftstate.state.store import Store
@@ -52,13 +62,14 @@ log = logging.getLogger("lictor.ca")
 
 RETRY_S = 0.25
 RECHECK_S = 5.0
-"""How often a cluster that has a leader, but does not count as working yet, is judged again."""
-TRUST_BYTES_MAX = 512 * 1024
+"""How often a cluster that has a leader, but is throttled or does not count as working yet, is judged again."""
 IMPORTED_SERVICES_MAX = 2000
 NAME_CHARS_MAX = 128
 """How many of a peer's services get a virtual address, and the longest name of one."""
-WRITE_BYTES_PER_S = 64 * 1024
-"""Limits how fast a linked cluster can make the Raft log grow."""
+_FAILURES = (NodeError, RaftError, msgspec.ValidationError)
+
+type Copy = Callable[[MeshTrust], Awaitable[str]]
+"""Stores the revocations as rows, and returns the state of the copy."""
 
 
 class TrustFollower:
@@ -70,7 +81,7 @@ class TrustFollower:
         self._datacenter = datacenter.lower()
         self._tasks = Tasks("linked trust")
         self._wake = asyncio.Event()
-        self._following: dict[tuple[str, LinkedCluster], asyncio.Task[Any]] = {}
+        self._following: dict[tuple[str, LinkedCluster, bool], asyncio.Task[Any]] = {}
         self._is_running = False
         self._unsubscribe: Callable[[], None] = lambda: None
 
@@ -85,7 +96,7 @@ class TrustFollower:
         def on_change(*_: object) -> None:
             loop.call_soon(self._changed)
 
-        self._unsubscribe = self._replica.watches.listen(list(LINK_KEYS), on_change)
+        self._unsubscribe = self._replica.watches.listen([*LINK_KEYS, ("kv", LEVEL_KEY)], on_change)
         self._replica.on_leader(on_change)
         self._changed()
 
@@ -97,7 +108,7 @@ class TrustFollower:
 
     def _changed(self) -> None:
         self._wake.set()
-        if not self._is_running and (linked_clusters(self._store) or self._store.of(LinkedTrusts).rows):
+        if not self._is_running and (linked_clusters(self._store) or stored_clusters(self._store)):
             self._is_running = True
             self._tasks.start_job(ServerJob.LINKED_CLUSTERS, self._run)
 
@@ -107,11 +118,14 @@ class TrustFollower:
             is_leader = self._replica.is_leader
             links = linked_clusters(self._store) if is_leader else {}
             links.pop(self._datacenter, None)
-            for link in self._following.keys() - links.items():
-                self._following.pop(link).cancel()
-            for link in links.items() - self._following.keys():
-                self._following[link] = self._tasks.start_job(ServerJob.LINKED_ROOTS, partial(self._follow, *link))
-            stale = self._store.of(LinkedTrusts).rows.keys() - links.keys() if is_leader else set()
+            has_rows = level_of(self._store) >= REVOCATION_ROWS_LEVEL
+            wanted = {(cluster, link, has_rows) for cluster, link in links.items()}
+            for key in self._following.keys() - wanted:
+                self._following.pop(key).cancel()
+            for key in wanted - self._following.keys():
+                follower = _LinkFollower(self._replica, self._backend, self._datacenter, *key)
+                self._following[key] = self._tasks.start_job(ServerJob.LINKED_ROOTS, follower.run)
+            stale = stored_clusters(self._store) - links.keys() if is_leader else set()
             try:
                 for cluster in stale:
                     await self._backend.apply(DeleteLinkedTrust(cluster))
@@ -119,87 +133,153 @@ class TrustFollower:
                 log.debug("ca: cannot delete the roots of a removed link yet: %s", error)
             await wait_for_event(self._wake, RETRY_S if stale else None)
 
-    async def _follow(self, cluster: str, link: LinkedCluster) -> None:
-        params = {} if peer_of(cluster) else {"cluster": self._datacenter}
-        loop = asyncio.get_running_loop()
-        last_error = ""
-        has_leader_since = math.inf
+
+class _LinkFollower:
+    """Follows one linked cluster."""
+
+    def __init__(
+        self, replica: Replica, backend: Backend, datacenter: str, cluster: str, link: LinkedCluster, has_rows: bool
+    ) -> None:
+        """``has_rows``: whether this cluster's level allows a row for each revocation."""
+        self._replica = replica
+        self._backend = backend
+        self._params = {} if peer_of(cluster) else {"cluster": datacenter}
+        self._cluster = cluster
+        self._link = link
+        self._has_rows = has_rows
+        self._budget = WriteBudget()
+        self._copier = RevocationCopier(cluster, backend, lambda: self._store, self._budget)
+        self._has_leader_since = math.inf
+        self._last_problem = ""
+
+    @property
+    def _store(self) -> Store:
+        return self._replica.machine.store
+
+    @property
+    def _stored(self) -> LinkedTrust | None:
+        row = self._store.of(LinkedTrusts).rows.get(self._cluster)
+        if row is None or not self._link.describes(row):
+            return None
+        return replace(row, create_index=0, modify_index=0)
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
         while True:
             try:
-                events = backend_of(self._backend, cluster).subscribe("link.trust", params)
-                async with aclosing(cast(Any, events)):
-                    wait_s = None
-                    while True:
-                        async with asyncio.timeout(wait_s):
-                            event = await anext(events)
-                        has_leader_since = min(has_leader_since, loop.time()) if event.has_leader else math.inf
-                        for value in event.upserts.values():
-                            row = _row_of(cluster, link, msgspec.convert(value, MeshTrust))
-                            is_working = self._counts_as_working(cluster, loop.time() - has_leader_since)
-                            await self._save(replace(row, is_working=is_working))
-                            last_error = ""
-                            record_success()
-                        if not event.has_leader:
-                            await self._save_outage(cluster, link)
-                        wait_s = RECHECK_S if event.has_leader and not self._working_row(cluster, link) else None
+                if self._has_rows:
+                    try:
+                        await self._follow("link.roots", self._copier.copy_changes)
+                    except _FAILURES as error:  # the other cluster may run 0.14.0
+                        log.debug("ca: cannot read the changes of %s: %s", describe_cluster(self._cluster), error)
+                        await self._follow("link.trust", self._copier.copy_list)
+                else:
+                    await self._follow("link.trust", None)
             except TimeoutError:
                 continue  # a new subscription repeats the last result, without crossing the link
-            except (NodeError, RaftError, msgspec.ValidationError) as error:
-                level = logging.WARNING if isinstance(error, Refused) and str(error) != last_error else logging.DEBUG
-                log.log(level, "ca: cannot update the mesh roots of %s: %s", describe_cluster(cluster), error)
-                last_error = str(error)
-            has_leader_since = math.inf
-            with suppress(NodeError, RaftError, TimeoutError):  # the next attempt repeats it
-                await self._save_outage(cluster, link)
+            except _FAILURES as error:
+                self._log(str(error), logging.WARNING if isinstance(error, Refused) else logging.DEBUG)
+                self._has_leader_since = math.inf
+                with suppress(NodeError, RaftError, TimeoutError):  # the next attempt repeats it
+                    await self._save_outage()
             await asyncio.sleep(RETRY_S)
 
-    def _counts_as_working(self, cluster: str, has_leader_for_s: float) -> bool:
-        """The duration is negative without a leader. A new link need not wait, because it has had no callers."""
-        old = self._store.of(LinkedTrusts).rows.get(cluster)
+    def _log(self, problem: str, level: int = logging.WARNING) -> None:
+        level = logging.DEBUG if problem == self._last_problem else level
+        place = describe_cluster(self._cluster)
+        log.log(level, "ca: cannot update the mesh roots or revocations of %s: %s", place, problem)
+        self._last_problem = problem
+
+    async def _follow(self, query: str, copy: Copy | None) -> None:
+        """Store each result of a query. Return if the whole list is no longer needed."""
+        loop = asyncio.get_running_loop()
+        events = backend_of(self._backend, self._cluster).subscribe(query, self._params)
+        async with aclosing(cast(Any, events)):
+            wait_s = None
+            while True:
+                async with asyncio.timeout(wait_s):
+                    event = await anext(events)
+                self._has_leader_since = min(self._has_leader_since, loop.time()) if event.has_leader else math.inf
+                for value in event.upserts.values():
+                    trust = msgspec.convert(value, MeshTrust)
+                    await (self._save_whole(trust) if copy is None else self._save_with_rows(trust, copy))
+                    record_success()
+                    if self._has_rows and query == "link.trust" and trust.revocation_digests:
+                        return
+                if not event.has_leader:
+                    await self._save_outage()
+                row = self._stored
+                is_settled = row is not None and row.is_working and row.revocation_state != THROTTLED
+                wait_s = RECHECK_S if event.has_leader and not is_settled else None
+
+    async def _save_with_rows(self, trust: MeshTrust, copy: Copy) -> None:
+        """New roots never wait for revocations. But a new link is not trusted before its revocations are stored."""
+        row = self._row_of(trust)
+        if (old := self._stored) is not None:
+            await self._save(replace(row, revocations=old.revocations, revocation_state=old.revocation_state))
+        state = await copy(trust)
+        kept = old.revocations if old is not None and state != COMPLETE else ()  # from before the upgrade
+        await self._save(replace(row, revocations=kept, revocation_state=state))
+        if state == COMPLETE:
+            self._last_problem = ""
+        else:
+            self._log(f"the copy of its revocations is {state}; see `lictor status`")
+
+    async def _save_whole(self, trust: MeshTrust) -> None:
+        """Store the revocations in the cluster's row. If they do not fit, keep the last ones that did."""
+        row = replace(self._row_of(trust), acknowledged_bundle="", acknowledged_revocations="")
+        if len(to_msgpack(row)) <= TRUST_BYTES_MAX:
+            self._last_problem = ""
+        else:
+            self._log(f"its revocations exceed {TRUST_BYTES_MAX // 1024} KiB: run `lictor upgrade -finalize`")
+            if (old := self._stored) is None:
+                return
+            row = replace(row, revocations=old.revocations)
+        await self._save(row)
+
+    def _row_of(self, trust: MeshTrust) -> LinkedTrust:
+        names = [name for name in trust.exported_services if 0 < len(name) <= NAME_CHARS_MAX and name.isprintable()]
+        return from_fields_of(
+            LinkedTrust,
+            trust,
+            exported_services=tuple(names[:IMPORTED_SERVICES_MAX]),
+            cluster=self._cluster,
+            link_id=self._link.link_id,
+            datacenter=self._link.datacenter,
+            is_working=self._counts_as_working(),
+        )
+
+    def _counts_as_working(self) -> bool:
+        """A new link need not wait, because it has had no callers."""
+        old = self._store.of(LinkedTrusts).rows.get(self._cluster)
         needed_s = 0.0 if old is None or old.is_working else RENEWAL_GRACE_S
-        return has_leader_for_s >= needed_s
+        return asyncio.get_running_loop().time() - self._has_leader_since >= needed_s
 
-    def _working_row(self, cluster: str, link: LinkedCluster) -> LinkedTrust | None:
-        row = self._store.of(LinkedTrusts).rows.get(cluster)
-        return row if row is not None and row.is_working and link.describes(row) else None
-
-    async def _save_outage(self, cluster: str, link: LinkedCluster) -> None:
-        """Store that a cluster is not known to work, and keep its roots and revocations."""
-        if self._working_row(cluster, link):
-            # A new leader may not have applied the last revocations yet.
-            await self._backend.query("connect.linked_trust", mode="consistent")
-        if row := self._working_row(cluster, link):
-            await self._save(replace(row, is_working=False, create_index=0, modify_index=0))
+    async def _save_outage(self) -> None:
+        """Store that the cluster is not known to work, and keep its roots and revocations."""
+        if (row := self._stored) and row.is_working:
+            # A new leader may not have applied the last changes yet.
+            await self._backend.query("connect.roots", mode="consistent")
+        if (row := self._stored) and row.is_working:
+            await self._save(replace(row, is_working=False))
 
     async def _save(self, row: LinkedTrust) -> None:
         """Store a row if it has changed. Raises Refused if it is invalid."""
-        store = self._store
-        old = store.of(LinkedTrusts).rows.get(row.cluster)
-        if old is not None and replace(old, create_index=0, modify_index=0) == row:
+        old = self._stored
+        if old == row:
             return
-        size = len(to_msgpack(row))
-        if size > TRUST_BYTES_MAX:
-            raise Refused(f"its roots and revocations exceed {TRUST_BYTES_MAX // 1024} KiB")
+        if len(to_msgpack(replace(row, revocations=()))) > TRUST_BYTES_MAX:
+            raise Refused(f"its roots and exported services exceed {TRUST_BYTES_MAX // 1024} KiB")
+        await asyncio.sleep(self._budget.wait_s)
+        store = self._store
         other_roots = [root.root_cert for root in store.ca_roots.rows.values()]
         other_roots += (pem for other in trusted_rows(store) if other.cluster != row.cluster for pem in other.roots)
         if problem := domain_problem(store, row) or roots_problem(row.roots, other_roots):
             raise Refused(problem)
+        self._budget.spend(len(to_msgpack(row)))
         (await self._backend.apply(SetLinkedTrust(row))).unwrap()
         if old is None or old.roots != row.roots:
             log.info("ca: trusting %d mesh roots of %s", len(row.roots), describe_cluster(row.cluster))
-        await asyncio.sleep(size / WRITE_BYTES_PER_S)
-
-
-def _row_of(cluster: str, link: LinkedCluster, trust: MeshTrust) -> LinkedTrust:
-    names = tuple(name for name in trust.exported_services if 0 < len(name) <= NAME_CHARS_MAX and name.isprintable())
-    return from_fields_of(
-        LinkedTrust,
-        trust,
-        exported_services=names[:IMPORTED_SERVICES_MAX],
-        cluster=cluster,
-        link_id=link.link_id,
-        datacenter=link.datacenter,
-    )
 
 
 def roots_problem(roots: tuple[str, ...], other_roots: Iterable[str]) -> str:

@@ -60,6 +60,8 @@ class Leaf(Row, frozen=True):
 
 EXPIRED_REASON = "an expired certificate of this instance"
 """The reason in the rows that only end open connections, and that linked clusters therefore need only for a while."""
+RevocationKey = tuple[str, str, str]
+"""(kind, service, value)"""
 
 
 class Revocation(Row, frozen=True):
@@ -81,6 +83,14 @@ class Revocation(Row, frozen=True):
     created_at: str = ""
     node: str = ""
     service_id: str = ""
+
+    @property
+    def key(self) -> RevocationKey:
+        return self.kind, self.service, self.value
+
+    def published(self) -> Revocation:
+        """Return what linked clusters get. Envoy needs the node, as it cannot check an upstream's serial number."""
+        return Revocation(self.kind, self.value, self.service or self.service_id, node=self.node)
 
     @property
     def is_expired(self) -> bool:

@@ -65,14 +65,3 @@ async def test_a_new_leader_notices_an_outage_that_began_before_its_term(tmp_pat
         await far.stop()
         await near.start()
         await until_working(near, False)
-
-
-async def test_no_cluster_works_before_the_upgrade_is_finalized(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as unfinalized:
-        unfinalized.setattr(linked_trust, "level_of", lambda store: 9)
-        async with federation(tmp_path) as fed:
-            await until_working(fed["dc1"], False)
-            unfinalized.undo()
-            await until_working(fed["dc1"], True)

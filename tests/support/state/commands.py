@@ -20,7 +20,7 @@ from raftstate.model.rows.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
-from raftstate.model.rows.certificates import CARoot, ExternalCaState
+from raftstate.model.rows.certificates import CARoot, ExternalCaState, Revocation
 from raftstate.model.rows.cluster_settings import ClusterSetting
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
@@ -406,10 +406,15 @@ def _trust(name: str, exports: list[str]) -> c.SetLinkedTrust:
     return c.SetLinkedTrust(trust)
 
 
+def _revocations(name: str, added: str, removed: str) -> c.ChangeLinkedRevocations:
+    return c.ChangeLinkedRevocations(f"peer:{name}", (Revocation("service", added),), (("service", "", removed),))
+
+
 peering_commands: st.SearchStrategy[c.Command] = st.one_of(
     st.builds(_peering, _peer),
     st.builds(c.DeletePeering, _peer, st.integers(0, 1)),
     st.builds(_trust, _peer, st.lists(st.sampled_from(SERVICES), max_size=2)),
+    st.builds(_revocations, _peer, st.sampled_from(SERVICES), st.sampled_from(SERVICES)),
     st.builds(
         c.UpsertIntention,
         st.builds(

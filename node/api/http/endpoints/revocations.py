@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 
 import msgspec
 from aiohttp import web
@@ -15,6 +16,8 @@ from node.api.http.writes import revoking
 from node.api.http.writes.native_instances import native_problem
 from node.api.http.writes.revoking import ON_NODE, REVOCATION_KINDS, RevocationBody
 from node.api.http.writes.writing import body_as
+from node.errors import NodeError
+from node.observability.diagnosis.revocation_gaps import gap_finding, read_gaps
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.values.input_warnings import warn
 
@@ -45,6 +48,7 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"Kind must be one of {', '.join(REVOCATION_KINDS)} and Value must be set")
     _check_node(body.kind, body.node, body.service)
     result = await revoking.revoke(ctx, request, body)
+    await _warn_of_gaps(ctx)
     headers = {}
     if body.kind not in ("serial", ON_NODE) and not await revoking.is_registered(ctx, body):
         headers[UNREGISTERED_HEADER] = "true"
@@ -54,6 +58,13 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
         nodes = [row.node for row in instances]
         headers[MATCHED_HEADER] = json.dumps({"Count": len(nodes), "Nodes": nodes[:MATCHED_NODES_MAX]})
     return json_response(result, headers=headers)
+
+
+async def _warn_of_gaps(ctx: Context) -> None:
+    with suppress(NodeError):  # the revocation is stored
+        for gap in await read_gaps(ctx.unfiltered, "default"):
+            if not gap.is_here:
+                warn(f"{gap_finding(gap).text}. See: lictor status")
 
 
 def _check_node(kind: str, node: str, service: str) -> None:

@@ -20,6 +20,7 @@ from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.catalog import instances
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
+from node.observability.diagnosis.revocation_gaps import gap_finding
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, duration, one_line, rule
 from node.observability.diagnosis.rules.down_reports import as_reported
 from node.observability.liveness.verdict import NodeState
@@ -411,6 +412,12 @@ def blocked_replication(name: str, status: ReplicationStatus, cluster: str = "")
         conflicts=status["ConflictCount"],
         last_success=status["LastSuccess"][:19],
     )
+
+
+@rule
+def revocation_gaps(evidence: Evidence) -> Iterator[Finding]:
+    """The revocations that a limit keeps from this cluster, or from a linked one."""
+    return map(gap_finding, evidence.revocation_gaps)
 
 
 @rule

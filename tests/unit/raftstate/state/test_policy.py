@@ -59,7 +59,7 @@ def test_no_public_query_shows_a_sealed_key() -> None:
         "service": "web", "node": "n1", "port": 80, "address": "10.0.0.1", "id": "x", "source": "a",
         "destination": "b", "by": "source", "name": "a", "key": "k", "kind": "k", "reference": "web",
         "services": ["web"], "gateway": "edge", "cluster": "dc2", "peer": "eu", "query": "link.trust",
-        "names": ["web"], "keys": ["k"], "changed": [["service-defaults", "web"]],
+        "names": ["web"], "keys": ["k"], "changed": [["service-defaults", "web"]], "buckets": "00ff",
     }  # fmt: skip
     for name, query in queries().items():
         if name == "internal.ca_signing_material":

@@ -1,0 +1,30 @@
+"""Revocations that do not reach a linked cluster. Both ``status`` and a new revocation report them."""
+
+from __future__ import annotations
+
+from node.backend.interface import ReadMode, Reads
+from node.errors import Refused, Unsupported
+from node.observability.diagnosis.catalog import cluster as codes
+from node.observability.diagnosis.findings import Finding
+from raftstate.model.rows.linked_trust import FULL, REVOCATION_BYTES_MAX, THROTTLED, TRUST_BYTES_MAX, RevocationGap
+from raftstate.model.values.clusters import describe_cluster
+
+
+async def read_gaps(backend: Reads, mode: ReadMode = "stale") -> list[RevocationGap]:
+    """Return the gaps in both directions. Raises NodeError."""
+    try:
+        return (await backend.query("connect.revocation_gaps", mode=mode)).decode(list[RevocationGap])
+    except Unsupported, Refused:  # a server of 0.14.0 may require more permissions for an unknown query
+        return []
+
+
+def gap_finding(gap: RevocationGap) -> Finding:
+    """Return the finding for a gap."""
+    other = describe_cluster(gap.cluster)
+    reader, publisher = ("this cluster", other) if gap.is_here else (other, "this cluster")
+    if gap.state == THROTTLED:
+        return codes.REVOCATIONS_TOO_FAST(reader=reader, publisher=publisher)
+    if gap.state == FULL:
+        limit = f"{REVOCATION_BYTES_MAX / 2**20:g} MiB"
+        return codes.REVOCATIONS_TOO_MANY(reader=reader, publisher=publisher, limit=limit)
+    return codes.REVOCATIONS_NEED_UPGRADE(reader=reader, publisher=publisher, limit=f"{TRUST_BYTES_MAX // 1024} KiB")
