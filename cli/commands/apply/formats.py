@@ -46,15 +46,16 @@ def parse_documents(text: str, path: str) -> list[dict[str, Any]]:
     documents: list[Any] = []
     if detected_format != kind:
         with contextlib.suppress(UsageError):  # the content may not match the file extension
-            documents = _parse(text, detected_format, name)
+            documents = parse_as(text, detected_format, name)
     if not documents or not all(isinstance(document, dict) for document in documents):
-        documents = _parse(text, kind, name)
+        documents = parse_as(text, kind, name)
     if not all(isinstance(document, dict) for document in documents):
         raise InvalidFile(name, f"must contain an object: {', '.join(SECTIONS)}")
     return documents
 
 
-def _parse(text: str, kind: str, name: str) -> list[Any]:
+def parse_as(text: str, kind: str, name: str) -> list[Any]:
+    """Return the documents in a text of a known format. Raises :class:`InvalidFile`."""
     return _yaml_documents(text, name) if kind == YAML else [parse_text(text, kind, name)]
 
 

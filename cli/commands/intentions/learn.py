@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
@@ -11,6 +12,7 @@ from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_report
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, print_document, print_table
+from node.api.client.subject import LARGE_RECORD_S
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
@@ -18,6 +20,9 @@ if TYPE_CHECKING:  # a slow import that the other intentions commands do not nee
     from node.api.client.results import MeshSeen, SeenPair
     from node.api.desired_state.plan import Change
     from node.api.desired_state.rows import Row
+
+ACTION_CHARS_MIN = 16
+PIPE_COLUMNS = 120
 
 commands = Commands()
 
@@ -27,6 +32,9 @@ commands = Commands()
     SINCE,
     Flag("apply", "write the intentions", switch=True),
     Flag("prune", "with -apply: delete intentions that allow more than the observed calls", switch=True),
+    Flag("route", "a service's route: {name} is one segment, and {name...} several", "SERVICE=TEMPLATE", many=True),
+    Flag("openapi", "take a service's routes from its OpenAPI file, in JSON or YAML", "SERVICE=FILE", many=True),
+    Flag("literal", "allow only the recorded values, even in paths that seem to have names", switch=True),
     Flag("gateway", "the terminating gateway for hosts outside the mesh (default: the only one)", "NAME"),
     Flag("format", "print a file for lictor apply: hcl, yaml or json", "FORMAT"),
     Flag("json", "the same as -format json", switch=True),
@@ -37,14 +45,19 @@ def learn(args: Args) -> None:
     """Show the smallest set of intentions that allows the observed calls.
 
     Deny intentions are kept. So are all intentions of a service whose calls a change might block. Each host outside
-    the mesh that a transparent proxy has called becomes an external service. See docs/reference/predictions.md.
+    the mesh that a transparent proxy has called becomes an external service. Names in paths stay literal, unless you
+    give the routes. If paths seem to have names, -apply needs routes or -literal for that service. Otherwise it skips
+    the service, and exits with 1. See docs/reference/predictions.md.
     """
     from cli.commands.apply.formats import SUFFIXES, write_document
     from cli.commands.intentions.egress import plan_egress
+    from cli.commands.intentions.routes import GivenRoutes, literal_notes
     from cli.commands.intentions.safe_plan import SafePlan
     from cli.terminal.input.files import JSON
+    from cli.terminal.progress import Progress
     from node.api.desired_state.plan import plan
     from node.api.desired_state.rows import INTENTION, DesiredState, to_document
+    from node.observability.traffic.learn import summarized
 
     kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
@@ -54,9 +67,10 @@ def learn(args: Args) -> None:
     if args.boolean("prune") and not args.boolean("apply"):
         raise UsageError("lictor intentions learn: -prune requires -apply")
     period_s = period_of(args)
+    routes = GivenRoutes(args)
     api = Api.of(args)
     await_reports(api)
-    traffic = api.mesh.seen().fetch()
+    traffic = api.mesh.seen().fetch(takes_s=LARGE_RECORD_S)
     for name, error in traffic.get("Unchecked", {}).items():
         text = f"datacenter {name} could not be checked, and may need intentions that are missing here: {error}"
         if args.boolean("apply"):
@@ -65,9 +79,19 @@ def learn(args: Args) -> None:
     applies = args.boolean("apply")
     prunes = args.boolean("prune")
     egress = plan_egress(api, traffic, time.time() - period_s, args.text("gateway"), applies=applies)
-    seen = traffic | {"Pairs": [*traffic["Pairs"], *cast("list[SeenPair]", egress.pairs)]}
-    learned = SafePlan(api, seen, period_s)
-    rows = learned.rows(prune=prunes or not applies)  # a file may be applied with -prune
+    with Progress("Learning from the calls") as progress:
+        pairs = summarized(traffic, routes.by_service)
+        traffic = traffic | {"Pairs": cast("list[SeenPair]", pairs)}
+        seen = traffic | {"Pairs": cast("list[SeenPair]", [*pairs, *egress.pairs])}
+        learned = SafePlan(api, seen, period_s, routes.by_service, progress)
+        literals = list(learned.literals())
+        if applies and not args.boolean("literal"):
+            learned.skipped = routes.lacking(item for item in literals if item.is_changed)
+        rows = learned.rows(prune=prunes or not applies)  # a file may be applied with -prune
+        notes = [*_evidence_notes(traffic, learned), *_plan_notes(traffic, learned, rows, pruned=prunes)]
+    notes += (*egress.notes, *routes.notes(pairs, learned.since))
+    literals = [item for item in literals if not (item.is_changed and learned.keeps(item.service))]
+    notes += literal_notes(literals, offers=not args.boolean("literal"))
     if kind:
         document = to_document([*rows, *egress.rows]) or {"Intentions": []}
         print_document(write_document(document, kind), is_json=kind == JSON)
@@ -76,12 +100,14 @@ def learn(args: Args) -> None:
         _print_external(egress.rows)
     if period_s > REMEMBERED_S:
         note("Note: calls are remembered for only 7 days.")
-    notes = (*_evidence_notes(traffic, learned), *_plan_notes(traffic, learned, rows, pruned=prunes), *egress.notes)
     for text in notes:
         note(f"Note: {text}")
     if applies:
         desired = DesiredState([*rows, *egress.rows], {INTENTION})
         _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
+    if learned.skipped:
+        names = name_list(sorted(learned.skipped))
+        raise CliError(f"Skipped {names}, whose paths may have names: pass -route or -openapi, or else -literal.")
 
 
 def _apply(args: Args, api: Api, changes: list[Change]) -> None:
@@ -115,8 +141,12 @@ def _print_learned(rows: list[Row], stored_rows: list[Row], observed: MeshSeen) 
             state = "changed"
         count = pair.get("Calls", "-") if pair else "-"
         last_call = pair.get("LastCall") if pair else ""
-        cells.append((source, destination, _action(row), count, last_call or "-", state))
-    print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
+        cells.append((source, destination, str(count), f"{last_call[:16]}Z" if last_call else "-", state))
+    headings = ("Source", "Destination", "Calls", "Last call", "Intention")
+    taken = sum(max(map(len, column)) + 2 for column in zip(headings, *cells, strict=True))
+    width = max(ACTION_CHARS_MIN, shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns - taken)
+    lines = [(*line[:2], _action(row, width), *line[2:]) for row, line in zip(rows, cells, strict=True)]
+    print_table((*headings[:2], "Action", *headings[2:]), lines)
 
 
 def _print_external(entries: list[Row]) -> None:
@@ -130,13 +160,16 @@ def _print_external(entries: list[Row]) -> None:
         print_table(("New external service", "Destination"), cells)
 
 
-def _action(row: Row) -> str:
-    """Return an intention's action, or a summary of its first permission."""
+def _action(row: Row, width: int) -> str:
+    """Return an intention's action, or a summary of its first allowing permission."""
     if "Permissions" not in row.fields:
         return str(row.fields["Action"])
-    first, *rest = row.fields["Permissions"]
+    permissions = row.fields["Permissions"]
+    first = next((item for item in permissions if item["Action"] != "deny"), permissions[0])
     text = f"{first['Action']} {_requests_of(first)}".strip()
-    return f"{text} +{len(rest)}" if rest else text
+    others = f" +{len(permissions) - 1}" if len(permissions) > 1 else ""
+    room = width - len(others)
+    return (text if len(text) <= room else f"{text[: room - 1]}…") + others
 
 
 def _requests_of(permission: Mapping[str, Any]) -> str:

@@ -12,19 +12,33 @@ import msgspec
 
 from cli.api.client import Api
 from cli.commands.apply.entry_jwt import entry_jwts
-from cli.commands.intentions.prediction import OLDER_AGENT, simulation_of
+from cli.commands.intentions.plan_parts import simulate_plan
+from cli.commands.intentions.prediction import OLDER_AGENT
+from cli.commands.intentions.routes import Literals
+from cli.terminal.progress import Progress
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
-from node.observability.traffic.learn import learned_intentions, left_out, unused_permissions
-from raftstate.model.rows.intention import WILDCARD, Intention
+from node.observability.traffic.learn import learned_intentions, left_out, literals, unused_permissions
+from node.observability.traffic.route_templates import Routes
+from raftstate.model.rows.intention import WILDCARD, Intention, as_written
 from raftstate.model.values.predictions import CALLS_SINCE_HEADER
+from raftstate.state.intention_tables import intention_key
 
 
 class SafePlan:
     """The learned intentions. ``seen`` is the body of ``/v1/mesh/seen``. Its methods raise UserFacingError."""
 
-    def __init__(self, api: Api, seen: Mapping[str, Any], period_s: float) -> None:
+    def __init__(
+        self,
+        api: Api,
+        seen: Mapping[str, Any],
+        period_s: float,
+        routes: Mapping[str, Routes] = frozendict(),
+        progress: Progress | None = None,
+    ) -> None:
+        self._progress = progress
         self._api = api
+        self._routes = routes
         self._seen = seen
         self._period_s = period_s
         self.since = time.time() - period_s
@@ -33,13 +47,16 @@ class SafePlan:
         self.stored = [intention_from_api(row) for row in stored]
         self.kept: dict[str, str] = {}
         """The destinations whose intentions are kept, or ``*`` for all, and why."""
+        self.skipped: set[str] = set()
+        """The destinations whose intentions must not change at all. Set it before calling `rows`."""
+        self._plans: dict[frozenset[str], list[Intention]] = {}
 
     def rows(self, *, prune: bool) -> list[Row]:
         """Return the intentions. ``prune``: whether the others will be deleted."""
         if self._is_older_agent:
             self.kept = {WILDCARD: OLDER_AGENT}
             return self._learned()
-        frozen: set[str] = set()  # not even an allow is added for these, because it would inherit a JWT
+        frozen = set(self.skipped)  # not even an allow is added for these, because it would inherit a JWT
         while True:
             rows = [row for row in self._learned() if not _is_for(frozen, row)]
             rows += (row for row in self.stored if _is_for(frozen, row))
@@ -66,12 +83,27 @@ class SafePlan:
 
     def left_out(self) -> Iterator[tuple[str, str]]:
         """Yield each pair with audited calls that are not learned, and why. Those to `kept` services are omitted."""
-        explained = {*self.kept, *self._seen.get("Uncounted", ())}
+        explained = {*self.kept, *self.skipped, *self._seen.get("Uncounted", ())}
         pairs = [pair for pair in self._seen["Pairs"] if explained.isdisjoint((pair["Destination"], WILDCARD))]
         return left_out({"Pairs": pairs}, self._intentions(), self.since)
 
+    def literals(self) -> Iterator[Literals]:
+        """Yield the paths that stay literal in each intention."""
+        stored = {intention_key(row): as_written(row).permissions for row in self._current}
+        for row, paths in literals(self._seen, self._intentions(), self.since, self._routes):
+            yield Literals(row.destination_name, paths, stored.get(intention_key(row)) != row.permissions)
+
+    def keeps(self, service: str) -> bool:
+        """Whether a service's intentions are `kept`, although it is not `skipped`."""
+        return service not in self.skipped and (service in self.kept or WILDCARD in self.kept)
+
     def _intentions(self) -> list[Intention]:
-        return learned_intentions(self._seen, self._current, self.since, self.kept.keys())
+        doubtful = frozenset((*self.kept, *self.skipped))
+        if doubtful not in self._plans:
+            self._plans = {
+                doubtful: learned_intentions(self._seen, self._current, self.since, doubtful, self._routes)
+            }
+        return self._plans[doubtful]
 
     def _learned(self) -> list[Row]:
         return [intention_from_api(msgspec.to_builtins(item)) for item in self._intentions()]
@@ -89,9 +121,9 @@ class SafePlan:
         if not changes:
             return {}
         written = [Change(change.before, change.after and self._as_written(change.after)) for change in changes]
-        request = simulation_of(written, self._period_s) | {"IgnoreAudit": True}
+        response = simulate_plan(self._api, written, self._period_s, {"IgnoreAudit": True}, self._progress)
         doubts: dict[str, str] = {}
-        for effect in self._api.mesh.simulate(request).json():
+        for effect in response.json():
             if effect["Effect"] != "allowed" and not effect.get("Unchecked"):
                 caller = "" if effect["Source"] == WILDCARD else f"for {effect['Source']}, "
                 doubts.setdefault(effect["Destination"], caller + effect["Reason"])

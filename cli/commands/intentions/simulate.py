@@ -12,7 +12,6 @@ from cli.commands.intentions.prediction import (
     SINCE,
     await_reports,
     period_of,
-    simulation_of,
 )
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
@@ -47,6 +46,9 @@ def simulate(args: Args) -> int:
     What cannot be judged has the effect depends, with the reason and a remedy. The files have the same format as for
     lictor apply. Their entries count too, such as routers and protocols. A note names what is not judged.
     """
+    from cli.commands.intentions.plan_parts import simulate_plan
+    from cli.terminal.progress import Progress
+
     default = args.text("default")
     if default not in ("", "allow", "deny"):
         raise UsageError(f"lictor intentions simulate: -default must be allow or deny, not {default!r}")
@@ -56,7 +58,8 @@ def simulate(args: Args) -> int:
     api = Api.of(args)
     changes, ignored = _planned_changes(args, api)
     await_reports(api)
-    response = api.mesh.simulate({**simulation_of(changes, period_s), **_entries(args, changes), "Default": default})
+    with Progress("Simulating") as progress:
+        response = simulate_plan(api, changes, period_s, {**_entries(args, changes), "Default": default}, progress)
     effects = response.json()
     known_since = response.headers.get(CALLS_SINCE_HEADER)
     if response.is_filtered:

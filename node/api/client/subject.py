@@ -12,6 +12,8 @@ from node.api.client.response import Response
 
 FEDERATION_CHANGE_S = 30.0
 """How long a join, a promotion or the start of replication may wait for other datacenters."""
+LARGE_RECORD_S = 300.0
+"""Reading or judging all recorded calls of a large site, in turns with the other requests."""
 IDENTITY_PROVIDER_S = 30.0
 """How long a login, or the validation of an auth method, may wait for the identity provider."""
 

@@ -7,6 +7,7 @@ port of the destination, and each combination is decided by the sidecars' own po
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
 from typing import Any, NamedTuple
 
 from node.backend.protocol.call_rpcs import MeshInstance
@@ -64,7 +65,13 @@ class Decisions:
     def __init__(self, before: Rules, after: Rules, instances: Mapping[str, Sequence[MeshInstance]]) -> None:
         self._rules = before, after
         self._instances = instances
-        self._policies: dict[tuple[int, str], Policy] = {}
+        self._policies: dict[tuple[int, str, tuple[int, ...]], Policy] = {}
+        self._by_sides: dict[tuple[int, str, str], list[Intention]] = {}
+        """By 0 for the old rules or 1 for the new ones, and the keys of the source and the destination."""
+        for side, rules in enumerate(self._rules):
+            for row in rules.intentions:
+                names = name_key(source_of(row)[0]), name_key(destination_of(row)[0])
+                self._by_sides.setdefault((side, *names), []).append(row)
         self._named: dict[str, dict[str, None]] = {}
         """By the key of a service: its instances that intentions name."""
         self._ports: dict[str, set[str]] = {}
@@ -130,9 +137,12 @@ class Decisions:
 
     def _decide(self, side: int, caller: Identity, service: str, instance: MeshInstance, port: str) -> Decision:
         rules = self._rules[side]
-        key = side, port if port and port in self._named_ports(name_key(service)) else ""
+        # Compiling all intentions of a large site at once would stall the node.
+        sides = product([side], (name_key(caller.service), WILDCARD), (name_key(service), WILDCARD))
+        rows = [row for item in sides for row in self._by_sides.get(item, ())]
+        key = side, port if port and port in self._named_ports(name_key(service)) else "", tuple(map(id, rows))
         if key not in self._policies:
-            self._policies[key] = compile_policy(rules.intentions, rules.default_allow, port=key[1])
+            self._policies[key] = compile_policy(rows, rules.default_allow, port=key[1])
         decision = self._policies[key].decide(caller, service, instance.id)
         if decision.permissions and port and not rules.is_http(service, instance, port):
             return denied_on_tcp_port(decision, port)

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from functools import lru_cache
 from typing import Any
 
 from msgspec.structs import replace
 
-from node.observability.traffic.merge import time_text
-from node.observability.traffic.recent_calls import is_recent, recent_requests
-from node.observability.traffic.request_rules import EVERY_REQUEST, Rule, may_allow, reduced, rule_of
+from node.observability.traffic.literal_paths import LiteralPaths, literal_paths
+from node.observability.traffic.merge import seen_requests, time_text
+from node.observability.traffic.permission_lists import Operation, decides, joined, match_of, operations_of, rule_for
+from node.observability.traffic.recent_calls import is_recent, path_of, recent_requests
+from node.observability.traffic.request_rules import Rule, may_allow, reduced, rule_of
+from node.observability.traffic.route_permissions import RoutePermissions
+from node.observability.traffic.route_templates import Routes
 from proxy.authz import Decision, check_permission
 from raftstate.entries.http_validation import METHODS
-from raftstate.model.proxy.path_patterns import allowing_regex, is_pattern
+from raftstate.model.proxy.request_table import summarize_requests
+from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.rows.intention import (
     ALLOW,
     DENY,
@@ -25,22 +31,51 @@ from raftstate.model.rows.intention import (
 )
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.name_case import name_key
+from raftstate.model.values.times import parse_time
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
 
-JOINED_CHARS_MAX = 2000
-"""The length of a regex that joins several paths, if an intention would otherwise have too many permissions."""
+
+def summarized(seen: Mapping[str, Any], routes: Mapping[str, Routes]) -> list[dict[str, Any]]:
+    """Fold the ``Pairs`` of ``/v1/mesh/seen?unfolded``. The requests that have a route stay: folding could hide it.
+
+    ``routes`` is by the `name_key` of a service.
+    """
+    pairs = []
+    for pair in seen["Pairs"]:
+        own = routes.get(name_key(pair["Destination"]))
+        routed = []
+        others = []
+        for item in pair["Requests"]:
+            if own is not None and _can_be_allowed(item) and own.of_request(item["Method"], path_of(item)):
+                routed.append(item)
+            else:
+                others.append(_observed(item))
+        pairs.append({**pair, "Requests": routed + seen_requests(summarize_requests([others]))})
+    return pairs
+
+
+def _observed(request: Mapping[str, Any]) -> ObservedRequest:
+    last, until = (parse_time(text) if text else 0.0 for text in (request["LastSeen"], request.get("LastInFlight")))
+    pattern = request.get("Pattern", "")
+    return ObservedRequest(request["Method"], request["Path"], last, pattern, request.get("Once", False), until)
 
 
 def learned_intentions(
-    seen: Mapping[str, Any], current: Iterable[Intention], since: float, doubtful: Set[str] = frozenset()
+    seen: Mapping[str, Any],
+    current: Iterable[Intention],
+    since: float,
+    doubtful: Set[str] = frozenset(),
+    routes: Mapping[str, Routes] = frozendict(),
 ) -> list[Intention]:
     """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
     ``seen`` is the body of ``/v1/mesh/seen``, and ``current`` the existing intentions. An intention is kept if
     it denies or has ports, if its permissions covered all calls, or if calls to its destination are not counted. A
     learned intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
-    No call to a ``doubtful`` destination loses its access; ``*`` stands for all.
+    No call to a ``doubtful`` destination loses its access; ``*`` stands for all. The ``routes`` of a service
+    replace the plain allows that they cover.
     """
     stored = {intention_key(item): as_written(item) for item in current}
     shared_jwts = _shared_jwts(stored.values())
@@ -59,8 +94,10 @@ def learned_intentions(
         if not source or not destination or key in intentions or not is_recent(pair, since):
             continue
         existing = stored.get(key)
+        own_routes = routes.get(name_key(destination))
         if existing is not None and existing.permissions and pair["LastAudited"] < time_text(since):
-            intentions[key] = existing
+            permissions = _merged(existing.permissions, pair, since, own_routes, is_own=True)
+            intentions[key] = replace(existing, permissions=permissions)
             continue
         current_intention = _matching_intention(stored, scope, source, destination)
         if current_intention is not None and current_intention.ports:
@@ -69,7 +106,8 @@ def learned_intentions(
         if is_doubtful and current_intention is not None and not _denies(current_intention):
             continue  # a new intention would take precedence over the one that is kept
         current_permissions = current_intention.permissions if current_intention else ()
-        permissions = () if is_doubtful else _merged(current_permissions, pair, since, is_own=existing is not None)
+        is_own = existing is not None
+        permissions = () if is_doubtful else _merged(current_permissions, pair, since, own_routes, is_own=is_own)
         inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
         intentions[key] = Intention(
             source,
@@ -113,30 +151,50 @@ def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | 
 
 
 def _merged(
-    current: tuple[Permission, ...], pair: Mapping[str, Any], since: float, *, is_own: bool
+    current: tuple[Permission, ...], pair: Mapping[str, Any], since: float, routes: Routes | None, *, is_own: bool
 ) -> tuple[Permission, ...]:
     """Return the permissions of a learned intention. ``current`` apply now, and may be those of a wildcard.
 
     All are kept, ahead of the learned ones. But if those of a wildcard are plain allows and every request is known,
     only the regexes in use are copied.
     """
+    is_audited = pair["LastAudited"] >= time_text(since)
+    if current and is_own and not is_audited and routes is None:
+        return current
     requests = recent_requests(pair, since)
     named = list(filter(_can_be_allowed, requests))
     is_replaceable = all(not is_own and item.action == ALLOW and item.jwt is None for item in current)
     if named and len(named) == len(requests) and is_replaceable:
         patterns = [item for item in current if item.http.path_regex]
-        used = _possibly_used(_rule_of(patterns), named)
-        learned = _extended([patterns[position] for position in sorted(used)], named)
+        used = _possibly_used(rule_for(patterns), named)
+        learned = _learned([patterns[position] for position in sorted(used)], named, routes, adds=True)
         if len(learned) <= PERMISSIONS_MAX:
             return learned
-    if not current or pair["LastAudited"] < time_text(since):
+    if not current:
         return current
-    return _extended(current, named)[:PERMISSIONS_MAX]
+    learned = _learned(current, named, routes, adds=is_audited)
+    if len(learned) <= PERMISSIONS_MAX:
+        return learned
+    return _extended(current, named)[:PERMISSIONS_MAX] if is_audited else current
 
 
-def _rule_of(permissions: Iterable[Permission]) -> Rule:
-    row = Intention(WILDCARD, WILDCARD, permissions=tuple(permissions))
-    return rule_of(Decision(bool(row.permissions), row, "", row.permissions))
+def _learned(
+    kept: Sequence[Permission], requests: Sequence[Mapping[str, Any]], routes: Routes | None, *, adds: bool
+) -> tuple[Permission, ...]:
+    """Put routes in place of plain allows. If it ``adds`` requests, allow the others too. There may be too many."""
+    if routes is None:
+        return _extended(kept, requests) if adds else tuple(kept)
+    routed = RoutePermissions(kept, [(item["Method"], path_of(item)) for item in requests], routes, adds=adds)
+    uncovered = [item for item in requests if adds and not routes.of_request(item["Method"], path_of(item))]
+    learned = _extended(routed.permissions(joins=False), uncovered)
+    if len(learned) > PERMISSIONS_MAX:
+        learned = _extended(routed.permissions(joins=True), uncovered)
+    return tuple(kept) if _contents(learned) == _contents(kept) else learned
+
+
+def _contents(permissions: Iterable[Permission]) -> set[tuple[str, Operation]]:
+    """Return what the permissions list, regardless of their order and of how they are joined."""
+    return {(item.action, operation) for item in permissions for operation in operations_of(item)}
 
 
 def _covers(destination: str, services: Set[str]) -> bool:
@@ -150,56 +208,28 @@ def _denies(intention: Intention) -> bool:
 
 def _extended(kept: Sequence[Permission], requests: Iterable[Mapping[str, Any]]) -> tuple[Permission, ...]:
     """Add permissions for the requests that the ``kept`` ones leave undecided. The result may have too many."""
-    rule = _rule_of(kept)
+    rule = rule_for(kept)
     methods: dict[HTTPMatch, set[str]] = {}
-    for request in sorted(requests, key=_path_of):
-        if not _always_decides(reduced(rule, request["Method"], _path_of(request))):
-            methods.setdefault(_match_of(_path_of(request)), set()).add(request["Method"])
+    for request in sorted(requests, key=path_of):
+        if not decides(rule, request["Method"], path_of(request)):
+            methods.setdefault(match_of(path_of(request)), set()).add(request["Method"])
     matches = [replace(match, methods=tuple(sorted(used))) for match, used in methods.items()]
     if len(kept) + len(matches) > PERMISSIONS_MAX:
-        matches = list(_joined(matches))
+        matches = list(joined(matches))
+    known = set(kept)
     added = (Permission(ALLOW, match) for match in matches)
-    return (*kept, *(item for item in added if item not in kept))
-
-
-def _always_decides(rule: Rule) -> bool:
-    return any(item.http == EVERY_REQUEST for item in rule)
-
-
-def _path_of(request: Mapping[str, Any]) -> str:
-    return str(request.get("Pattern") or request["Path"])
+    return (*kept, *(item for item in added if item not in known))
 
 
 def _can_be_allowed(request: Mapping[str, Any]) -> bool:
     """Whether a permission can name a request."""
-    path = _path_of(request)
-    if request["Method"] not in METHODS or not path.startswith("/"):
-        return False
+    path = path_of(request)
+    return request["Method"] in METHODS and path.startswith("/") and _is_valid_path(path)
+
+
+@lru_cache(maxsize=4096)
+def _is_valid_path(path: str) -> bool:
     return not check_permission(Permission(ALLOW, HTTPMatch(path_exact=path)))
-
-
-def _match_of(path: str) -> HTTPMatch:
-    return HTTPMatch(path_regex=allowing_regex(path)) if is_pattern(path) else HTTPMatch(path_exact=path)
-
-
-def _joined(matches: Iterable[HTTPMatch]) -> Iterator[HTTPMatch]:
-    """Join the paths that have the same methods into a few regexes. Those with one segment stay as they are."""
-    groups: dict[tuple[str, ...], list[str]] = {}
-    for match in matches:
-        regex = match.path_regex or allowing_regex(match.path_exact)
-        changes_matching = ";" in regex or "%" in regex  # these affect how the whole regex is matched
-        if changes_matching or match.path_exact.count("/") == 1:
-            yield match
-        else:
-            groups.setdefault(match.methods, []).append(regex)
-    for methods, regexes in sorted(groups.items()):
-        lines = [regexes[0]]
-        for regex in regexes[1:]:
-            if len(lines[-1]) + len(regex) < JOINED_CHARS_MAX:
-                lines[-1] += f"|{regex}"
-            else:
-                lines.append(regex)
-        yield from (HTTPMatch(path_regex=line, methods=methods) for line in lines)
 
 
 def last_unknown_request(pair: Mapping[str, Any], since: float) -> str:
@@ -221,25 +251,39 @@ def left_out(seen: Mapping[str, Any], rows: Iterable[Intention], since: float) -
             yield from ((name, reason) for reason in _omissions(row, recent_requests(pair, since)))
 
 
+def literals(
+    seen: Mapping[str, Any], rows: Iterable[Intention], since: float, routes: Mapping[str, Routes]
+) -> Iterator[tuple[Intention, LiteralPaths]]:
+    """Yield the learned ``rows`` that allow some paths only with the values that were recorded."""
+    learned = {intention_key(row): row for row in map(as_written, rows)}
+    for pair in _merge_datacenters(seen["Pairs"]):
+        caller = Identity.named(pair["Source"])
+        row = learned.get((peer_reference(caller.peer, ""), caller.service, "", pair["Destination"]))
+        if row is not None:
+            found = literal_paths(pair, row, since, routes.get(name_key(pair["Destination"])))
+            if found.requests:
+                yield row, found
+
+
 def _omissions(row: Intention, requests: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     if _denies(row):
         yield "an intention denies them, and is kept"
     elif row.ports:
         yield "its intention has ports, and calls are not recorded by port"
     elif row.permissions:
-        if not requests or not all(map(_path_of, requests)):
+        if not requests or not all(map(path_of, requests)):
             yield (
                 "their paths are not recorded, because they are too long, are like /a%2Fb, or were not recorded as "
                 "HTTP. Correct the caller, allow the whole service, or skip them with -since"
             )
-        rule = _rule_of(row.permissions)
+        rule = rule_for(row.permissions)
         by_reason: dict[str, list[str]] = {}
-        for request in filter(_path_of, requests):
-            rest = reduced(rule, request["Method"], _path_of(request))
+        for request in filter(path_of, requests):
+            rest = reduced(rule, request["Method"], path_of(request))
             if not may_allow(rest):
                 reason = "the intention has no room for" if _can_be_allowed(request) else "no permission can name"
                 texts = by_reason.setdefault("a permission denies" if rest else reason, [])
-                texts.append(f"{request['Method']} {_path_of(request)}")
+                texts.append(f"{request['Method']} {path_of(request)}")
         for reason, (first, *others) in by_reason.items():
             yield f"{reason} {first}" + (f" and {len(others)} more" if others else "")
 
@@ -267,6 +311,6 @@ def unused_permissions(
 
 
 def _possibly_used(rule: Rule, requests: Sequence[Mapping[str, Any]]) -> set[int]:
-    if not requests or not all(map(_can_be_allowed, requests)):
+    if not rule or not requests or not all(map(_can_be_allowed, requests)):
         return {clause.position for clause in rule}
-    return {clause.position for row in requests for clause in reduced(rule, row["Method"], _path_of(row))}
+    return {clause.position for row in requests for clause in reduced(rule, row["Method"], path_of(row))}

@@ -30,3 +30,8 @@ def requests_since(pair: Mapping[str, Any], since: float) -> list[Mapping[str, A
 def recent_requests(pair: Mapping[str, Any], since: float) -> list[Mapping[str, Any]]:
     """Return the requests to learn from. A caller that has only kept an idle connection keeps its older ones."""
     return requests_since(pair, since) or [row for row in pair["Requests"] if row["Method"]]
+
+
+def path_of(request: Mapping[str, Any]) -> str:
+    """Return a request's path or pattern; empty if it is unknown."""
+    return str(request.get("Pattern") or request["Path"])

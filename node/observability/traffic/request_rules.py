@@ -192,7 +192,7 @@ def _is_kept(old: Clause, earlier: Rule, new: Rule) -> bool:
         if clause.allows and has_jwts(old, clause.jwts):
             if _covers(clause.http, old.http):
                 return True
-        elif not _are_disjoint(clause, old) and not _is_preempted(clause, earlier):
+        elif not are_disjoint(clause, old) and not _is_preempted(clause, earlier):
             break
     return any(_covers(item.http, old.http) for item in earlier)
 
@@ -218,7 +218,8 @@ def _covers(wide: HTTPMatch, narrow: HTTPMatch) -> bool:
     return not _has_path(wide) or (_has_path(narrow) and _path_relation(narrow, wide) is Overlap.ALL)
 
 
-def _are_disjoint(new: Clause, old: Clause) -> bool:
+def are_disjoint(new: Clause, old: Clause) -> bool:
+    """Whether the new clause certainly affects no request that the old one matches."""
     methods = _methods(new.http)
     if "GET" in methods and new.jwts:
         methods |= {"HEAD"}

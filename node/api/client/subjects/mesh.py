@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from node.api.client.response import Response
-from node.api.client.subject import Body, Params, Read, Subject, quote, switches
+from node.api.client.subject import LARGE_RECORD_S, Body, Params, Read, Subject, quote, switches
 
 if TYPE_CHECKING:
     from node.api.client.results import (
@@ -36,8 +36,8 @@ class Mesh(Subject):
         return self._read("/v1/mesh/traffic")
 
     def seen(self) -> Read[MeshSeen]:
-        """The recorded calls of all datacenters that share this one's intentions."""
-        return self._read("/v1/mesh/seen", {"shared": "true"})
+        """The recorded calls of all datacenters that share this one's intentions, as they were recorded."""
+        return self._read("/v1/mesh/seen", {"shared": "true", "unfolded": "true"})
 
     def breakdown(self, service: str) -> Read[ServiceBreakdown]:
         """The calls to a service, as its callers see them."""
@@ -49,7 +49,7 @@ class Mesh(Subject):
 
     def simulate(self, body: Body) -> Response[list[Effect]]:
         """Predict which recorded calls a change of intentions would block or allow."""
-        return self._sender.put("/v1/mesh/simulate", body)
+        return self._sender.put("/v1/mesh/simulate", body, takes_s=LARGE_RECORD_S)
 
     def status(self, *, fresh: bool = False, objects: bool = False) -> Read[MeshStatus]:
         """The mesh's problems; with ``objects``, also the state of each object."""

@@ -18,13 +18,14 @@ from node.api.http.reads.call_evidence import (
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
 from node.api.http.reads.entry_effects import entry_change, entry_effects, hidden_gateway_effects
+from node.api.http.reads.lists import list_response
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
-from node.api.http.responses.respond import filtered_by_acls, json_response
+from node.api.http.responses.respond import filtered_by_acls
 from node.api.http.writes.writing import body_as
-from node.backend.fairness.scheduler import batches
+from node.backend.fairness.scheduler import batches, pause
 from node.backend.new_defaults import as_looked_up
 from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvidence
 from node.backend.selection.gateways import entries_of
@@ -103,9 +104,8 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         if shared.results or unchecked:
             result = _combined({ctx.datacenter: result} | shared.results, unchecked)
     headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
-    return json_response(
-        result.effects, headers=headers | {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS}
-    )
+    headers |= {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS}
+    return await list_response(result.effects, list, headers)
 
 
 async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
@@ -177,16 +177,16 @@ async def _predict(
     pairs += (pair for rows in detailed.values() for pair in rows if viewer.sees(pair))
     pairs.sort(key=lambda pair: (pair.source, pair.destination))
     open_pairs = set(known.open)
-    found: list[Effect] = []
-    async for batch in batches(pairs):
-        found += prediction.effects(
-            seen_pair(pair, is_open=(pair.source, pair.destination) in open_pairs) for pair in batch
-        )
+    found: dict[Effect, None] = {}
+    for pair in pairs:
+        seen = seen_pair(pair, is_open=(pair.source, pair.destination) in open_pairs)
+        found |= dict.fromkeys(prediction.effects([seen]))
+        await pause()
     doubts = prediction.doubts(viewer.gaps(known, since, now))
     visible = {name: item for name, item in known.services.items() if viewer.sees_service(name)}
     lost = max((item.known_since for item in visible.values()), default=0.0)
-    distinct = list(dict.fromkeys((*found, *viewer.anonymized(doubts), *effects)))
-    return _Result(distinct, min(lost, now) if lost > since else 0.0)
+    found |= dict.fromkeys((*viewer.anonymized(doubts), *effects))
+    return _Result(list(found), min(lost, now) if lost > since else 0.0)
 
 
 async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list[RememberedPair]:

@@ -1,0 +1,130 @@
+"""The flags of ``lictor intentions learn`` that describe an API's routes, and its notes about them."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from cli.commands.intentions.openapi import read_routes
+from cli.errors import UsageError
+from cli.terminal.flags import Args
+from cli.terminal.output import name_list
+from node.observability.traffic.literal_paths import LiteralPaths, Offer
+from node.observability.traffic.recent_calls import path_of, recent_requests
+from node.observability.traffic.route_templates import Route, Routes, route_of
+from raftstate.model.proxy.path_patterns import is_pattern
+from raftstate.model.values.name_case import name_key
+
+OFFERS_SHOWN_MAX = 3
+SERVICES_SHOWN_MAX = 10
+UNCOVERED_SHOWN_MAX = 50
+_OTHER_SYNTAX = re.compile(r"\*|/:[A-Za-z_]|<\w.*>|\[\^|\s")
+
+
+class Literals(NamedTuple):
+    """The literal paths of one learned intention."""
+
+    service: str
+    paths: LiteralPaths
+    is_changed: bool
+
+
+class GivenRoutes:
+    """The values of ``-route`` and ``-openapi``. Raises UsageError or InvalidFile."""
+
+    def __init__(self, args: Args) -> None:
+        self._given: dict[str, list[Route]] = {}
+        self._described: dict[str, list[Route]] = {}
+        for service, template in _values(args, "route", "TEMPLATE"):
+            self._given.setdefault(service, []).append(_parsed(template))
+        for service, source in _values(args, "openapi", "FILE"):
+            self._described.setdefault(service, []).extend(read_routes(source))
+        self.by_service = {
+            service: Routes(self._described.get(service, ()), self._given.get(service, ()))
+            for service in sorted({*self._given, *self._described})
+        }
+        """By `name_key`."""
+
+    def lacking(self, literals: Iterable[Literals]) -> set[str]:
+        """Return the services whose paths may have names, and that have no routes."""
+        suspected = {item.service for item in literals if item.paths.offers}
+        return {service for service in suspected if name_key(service) not in self.by_service}
+
+    def notes(self, pairs: Sequence[Mapping[str, Any]], since: float) -> Iterator[str]:
+        """Yield the routes that match no call, and the calls that no route covers."""
+        for service, routes in self.by_service.items():
+            own = (pair for pair in pairs if name_key(pair["Destination"]) == service)
+            requests = {(item["Method"], path_of(item)) for pair in own for item in recent_requests(pair, since)}
+            found = {item: routes.of_request(*item) for item in requests if item[1]}
+            used = {route.regex for route in found.values() if route is not None}
+            if not found:
+                yield f"no paths are recorded for a service named {service}, so its templates are not used."
+                continue
+            if service in self._described and not used:
+                example = self._described[service][0].template
+                yield f"no call to {service} matches its OpenAPI file, which has {example}: check its base path."
+            if unused := [route.template for route in self._given.get(service, ()) if route.regex not in used]:
+                yield f"no call to {service} has used {name_list(unused)}."
+            if uncovered := sorted((path, method) for (method, path), route in found.items() if route is None):
+                yield from _lines(f"no template covers these calls to {service}:", uncovered)
+
+
+def _lines(heading: str, requests: Sequence[tuple[str, str]]) -> Iterator[str]:
+    lines = [f"{method} {path}" for path, method in requests[:UNCOVERED_SHOWN_MAX]]
+    if len(requests) > UNCOVERED_SHOWN_MAX:
+        lines.append(f"and {len(requests) - UNCOVERED_SHOWN_MAX} more, which -format hcl shows")
+    yield "\n  ".join((heading, *lines))
+
+
+def _values(args: Args, flag: str, what: str) -> Iterator[tuple[str, str]]:
+    for text in args.texts(flag):
+        service, _, value = map(str.strip, text.partition("="))
+        if not service or not value or {"/", "*"} & {*service}:
+            raise UsageError(f"lictor intentions learn: -{flag} must be SERVICE={what}, not {text!r}")
+        yield name_key(service), value
+
+
+def _parsed(template: str) -> Route:
+    try:
+        if _OTHER_SYNTAX.search(template):
+            raise ValueError("give only a path, with {name} for one segment, and {name...} for several")
+        return route_of(template)
+    except ValueError as error:
+        raise UsageError(f"lictor intentions learn: -route cannot use {template!r}: {error}") from None
+
+
+def literal_notes(literals: Iterable[Literals], *, offers: bool) -> Iterator[str]:
+    """Yield how many paths stay literal; with ``offers``, also those that may have names."""
+    paths: set[tuple[str, str]] = set()
+    offered: dict[str, set[Offer]] = {}
+    for service, item, _ in literals:
+        paths.update((service, path) for _, path in item.requests)
+        if offers and item.offers:
+            offered.setdefault(service, set()).update(item.offers)
+    if paths:
+        exact = sum(not is_pattern(path) for _, path in paths)
+        partly = f", and {len(paths) - exact} partly literal" if exact < len(paths) else ""
+        yield (
+            f"{exact} {'path' if exact == 1 else 'paths'} stayed literal{partly}. New values in them, such as new "
+            "names, will be denied. To allow those, give the routes with -route or -openapi."
+        )
+    for service in sorted(offered)[:SERVICES_SHOWN_MAX]:
+        yield _offer_text(service, offered[service])
+    if others := sorted(offered)[SERVICES_SHOWN_MAX:]:
+        yield f"the paths of {name_list(others)} may have names too."
+
+
+def _offer_text(service: str, offers: Iterable[Offer]) -> str:
+    """Describe the choice between ``-route`` and ``-literal``."""
+    best = sorted(offers, key=lambda offer: (-offer.values, offer.template))
+    templates = list(dict.fromkeys(offer.template for offer in best))
+    lines = [f"-route {shlex.quote(f'{service}={template}')}" for template in templates[:OFFERS_SHOWN_MAX]]
+    if len(templates) > OFFERS_SHOWN_MAX:
+        lines.append(f"and {len(templates) - OFFERS_SHOWN_MAX} more; -openapi gives all routes at once")
+    heading = (
+        f"the paths of {service} may have names, with {best[0].values} values at one position. If those are fixed, "
+        "pass -literal. If new ones will appear, pass the routes, such as:"
+    )
+    return "\n  ".join((heading, *lines))

@@ -1,0 +1,94 @@
+"""``lictor intentions learn`` takes an API's routes, does not guess without them, and works for a large plan."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.commands.intentions import prediction
+from node.backend.protocol.call_rpcs import RememberedPair
+from raftstate.model.proxy.traffic import ObservedRequest
+from tests.support.datacenters.status import lictor
+from tests.support.nodes.federation import Datacenter, federation
+
+NAMES = ("ads", "billing", "data", "legal", "ops", "support")
+
+
+@pytest.fixture
+async def dc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Datacenter]:
+    monkeypatch.setattr(prediction, "REPORTS_S", 0.0)
+    async with federation(tmp_path, datacenters=1, servers=1, clients=0) as fed:
+        everything = {"SourceName": "*", "DestinationName": "*", "Action": "allow"}
+        await fed["dc1"].put(
+            "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+        )
+        await fed["dc1"].put("/v1/batch", [{"Intention": everything}])
+        yield fed["dc1"]
+
+
+def remember(dc: Datacenter, source: str, destination: str, *paths: str) -> None:
+    now = time.time()
+    requests = tuple(ObservedRequest("GET", path, now) for path in paths)
+    server: Any = dc.nodes["server-1"]._server
+    pair = RememberedPair(source, destination, "http", len(paths), now, requests=requests)
+    server.mesh.calls.memory.add([pair], now)
+
+
+async def stored(dc: Datacenter) -> dict[str, list[str]]:
+    def text(permission: dict[str, Any]) -> str:
+        return f"{permission['Action']} {permission['HTTP'].get('PathExact') or permission['HTTP']['PathRegex']}"
+
+    rows = await dc.get("/v1/connect/intentions")
+    return {row["DestinationName"]: list(map(text, row.get("Permissions") or ())) for row in rows}
+
+
+async def test_names_need_routes_or_consent(dc: Datacenter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    remember(dc, "web", "git", "/health", *(f"/api/v1/organizations/{name}/repos" for name in NAMES))
+    remember(dc, "web", "shop", "/cart")
+    shown = await lictor(dc, "intentions", "learn")
+    assert "8 paths stayed literal" in shown
+    assert "-route 'git=/api/v1/organizations/{name}/repos'" in shown
+    assert [len(line) for line in shown.splitlines() if line.startswith("Source")] == [80]
+
+    assert "Skipped git" in await lictor(dc, "intentions", "learn", "-apply", "-prune", code=1)
+    assert await stored(dc) == {"*": [], "shop": ["allow /cart"]}
+    await lictor(dc, "intentions", "learn", "-apply", "-prune", "-literal")
+    assert {name: len(rows) for name, rows in (await stored(dc)).items()} == {"git": 7, "shop": 1}
+    assert "Nothing to do" in await lictor(dc, "intentions", "learn", "-apply")
+
+    file = tmp_path / "git.json"
+    paths: dict[str, Any] = {f"/organizations/{name}/repos": {"get": {}} for name in ("{org}", "all")}
+    file.write_text(json.dumps({"swagger": "2.0", "basePath": "/api/v1", "paths": paths}))
+    words = "intentions", "learn", "-apply", "-openapi", f"git={file}", "-route", "git=/old/{id}", "-route", "gti=/a"
+    output = await lictor(dc, *words)
+    assert "no template covers these calls to git:\n  GET /health\n" in output
+    assert "no call to git has used /old/{id}" in output
+    assert "no paths are recorded for a service named gti" in output
+    assert (await stored(dc))["git"] == [
+        "allow /health",
+        "deny /api/v1/organizations/all/repos",
+        "allow /api/v1/organizations/[^/]+/repos",
+    ]
+    assert "Nothing to do" in await lictor(dc, *words)
+
+
+@pytest.mark.slow
+async def test_a_plan_may_be_larger_than_a_request(dc: Datacenter, tmp_path: Path) -> None:
+    paths = [f"/{'long-' * 90}{first}{second}" for first in "abcd" for second in "abcde"]
+    for number in range(70):
+        remember(dc, f"web-{number}", f"api-{number % 2}", *paths)
+    output = await lictor(dc, "intentions", "learn", "-json")
+    document = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
+    assert len(document["Intentions"]) == 70, "the wildcard is not needed"
+    del document["Intentions"][-1]["Permissions"][0]
+    file = tmp_path / "plan.json"
+    file.write_text(json.dumps(document))
+    assert file.stat().st_size > 512 * 1024
+    output = await lictor(dc, "intentions", "simulate", "-prune", "-detailed-exitcode", str(file), code=2)
+    assert [line.split()[:3] for line in output.splitlines() if "=>" in line] == [["cut", "web-9", "api-1"]]

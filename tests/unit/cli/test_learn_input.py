@@ -1,0 +1,106 @@
+"""The routes that ``lictor intentions learn`` reads, and the parts in which it simulates a large plan."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.commands.intentions.openapi import read_routes
+from cli.commands.intentions.plan_parts import PlanParts
+from cli.commands.intentions.routes import GivenRoutes
+from cli.errors import UsageError
+from cli.terminal.flags import Args
+from node.api.desired_state.plan import Change
+from node.api.desired_state.rows import INTENTION, Row
+from raftstate.user_errors import InvalidFile
+
+USERS: dict[str, Any] = {"/users/{name}": {"get": {}, "parameters": [], "x-owner": "ops"}}
+VERSIONS = {"version": {"default": "v1", "enum": ["v1", "v2"]}, "host": {"default": "a.test"}}
+
+
+def operations(tmp_path: Path, document: Any) -> list[str]:
+    file = tmp_path / "api"
+    file.write_text(document if isinstance(document, str) else json.dumps(document))
+    return [f"{method} {route.template}" for route in read_routes(str(file)) for method in route.methods or ()]
+
+
+@pytest.mark.parametrize(
+    ("fields", "bases"),
+    [
+        ({}, [""]),
+        ({"basePath": "/"}, [""]),
+        ({"basePath": "/api/v2.0/"}, ["/api/v2.0"]),
+        ({"servers": [{"url": "https://a.test:8443/v1"}, {"url": "/v1"}, {"url": "//a.test"}]}, ["/v1", ""]),
+        ({"servers": [{"url": "v2.0/api"}, {"url": "localhost:80/b"}]}, ["/v2.0/api", "/b"]),
+        ({"servers": [{"url": "https://{host}/{version}", "variables": VERSIONS}]}, ["/v1", "/v2"]),
+    ],
+)
+def test_base_paths(tmp_path: Path, fields: dict[str, Any], bases: list[str]) -> None:
+    found = operations(tmp_path, {"openapi": "3.1.0", "paths": USERS, **fields})
+    assert found == [f"GET {base}/users/{{name}}" for base in bases]
+
+
+def test_yaml_with_references_and_own_servers(tmp_path: Path) -> None:
+    text = """\
+openapi: 3.1.0
+servers: [{url: /v1}]
+paths:
+  /a:
+    get: {responses: {200: {description: ok}}}
+    post: {servers: [{url: /upload}]}
+  /b: {$ref: "#/paths/~1a", servers: [{url: /v2}]}
+"""
+    assert operations(tmp_path, text) == ["GET /v1/a", "POST /upload/a", "GET /v2/b", "POST /upload/b"]
+
+
+@pytest.mark.parametrize(
+    ("paths", "message"),
+    [
+        ({}, "has no operation"),
+        ([], "Expected `object`"),
+        ({"users": {"get": {}}}, "must begin with /"),
+        ({"/a/{b": {"get": {}}}, "write each variable"),
+        ({"/a": {"gett": {}}}, "'gett' is not a method"),
+        ({"/a": {"$ref": "other.yaml"}}, "bundle"),
+        ({"/a": {"$ref": "#/paths/~1a"}}, "loop"),
+        ({"/a": {"$ref": "#/nothing"}}, "does not exist"),
+    ],
+)
+def test_a_bad_description_is_refused(tmp_path: Path, paths: Any, message: str) -> None:
+    with pytest.raises(InvalidFile, match=message):
+        operations(tmp_path, {"swagger": "2.0", "paths": paths})
+
+
+@pytest.mark.parametrize("text", ["", "Kind: mesh", "[1]"])
+def test_other_files_are_refused(tmp_path: Path, text: str) -> None:
+    with pytest.raises(InvalidFile, match="not an OpenAPI file"):
+        operations(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    "value", ["/a/{b}", "api=", "*=/a", "api=a", "api=/a/*", "api=/a/:id", "api=/a/{}", "api=/a//b", "api=GET /a"]
+)
+def test_a_bad_route_is_refused(value: str) -> None:
+    with pytest.raises(UsageError, match="-route"):
+        GivenRoutes(Args({"route": [value]}, (), ()))
+
+
+def test_each_pair_is_judged_with_all_changes_that_apply_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cli.commands.intentions.plan_parts.PART_BYTES_MAX", 1)
+    names = ["* => *", "* => api", "a => api", "a:a-1 => api:api-1", "peer:eu/b => api", "a => db"]
+    changes = [Change(None, Row(INTENTION, name, {"Action": "allow"})) for name in names]
+
+    def judged_with(caller: str, service: str, *, by_caller: bool = False) -> list[set[str]]:
+        split = PlanParts(changes, by_caller=by_caller)
+        parts = (part for part in split.parts if split.is_decided_by(part, caller, service))
+        return [{change.row.name for change in split.changes_of(part)} for part in parts]
+
+    assert judged_with("a@dc2", "api") == [{"* => *", "* => api", "a => api", "a:a-1 => api:api-1"}]
+    assert judged_with("b@eu.peer", "api") == [{"* => *", "* => api", "peer:eu/b => api"}]
+    assert judged_with("other", "db") == [{"* => *", "a => db"}]
+    assert set.intersection(*judged_with("other", "api")) == {"* => *", "* => api"}
+    assert set.intersection(*judged_with("a", "unchanged")) == {"* => *"}
+    assert judged_with("a", "unchanged", by_caller=True) == [set(names) - {"peer:eu/b => api"}]
