@@ -22,6 +22,7 @@ EXIT_NO_AGENT = 3
 EXIT_NO_LEADER = 4
 EXIT_UNKNOWN = 5
 EXIT_PERMANENT = 6
+EXIT_NOT_ENFORCED = 7
 EXIT_CODES = {
     0: "success",
     EXIT_FAILED: "rejected or failed",
@@ -30,6 +31,7 @@ EXIT_CODES = {
     EXIT_NO_LEADER: "timed out waiting for a leader",
     EXIT_UNKNOWN: "the outcome of a write is unknown: check it, then repeat the command",
     EXIT_PERMANENT: "an agent cannot run, and restarting it does not help",
+    EXIT_NOT_ENFORCED: "stored, but not enforced everywhere",
 }
 
 
@@ -43,6 +45,12 @@ class PermanentError(CliError):
     """A long-running command failed, and its service manager should not restart it."""
 
     exit_code = EXIT_PERMANENT
+
+
+class NotEnforced(CliError):
+    """A change that narrows access is stored, but some proxy may still allow the calls."""
+
+    exit_code = EXIT_NOT_ENFORCED
 
 
 class OnOtherNode(CliError):

@@ -19,6 +19,7 @@ from node.server.acl_management.install import install as install_acl_management
 from node.server.backend.install import install as install_backend
 from node.server.core import ServerCore, ServerOptions
 from node.server.duties.install import install as install_duties
+from node.server.enforcement.install import install as install_enforcement
 from node.server.history.install import install as install_history
 from node.server.hosts.install import install as install_hosts
 from node.server.keys.install import install as install_keys
@@ -58,6 +59,7 @@ class ServerNode:
         install_acl_management(core)
         self.external = install_duties(core)
         self.mesh = install_traffic(core)
+        install_enforcement(core)
         self.migration_worker = install_migration(core)
         hosts = install_hosts(core, lambda: self.listener.connections, self._use_renewed_certificate)
         self.keys = install_keys(core, hosts)

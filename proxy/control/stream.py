@@ -338,10 +338,17 @@ class UpdateStream:
     def _acknowledge(self) -> None:
         """Acknowledge the last update, so that the agent can detect a hung sidecar.
 
-        One acknowledgement may cover several updates.
+        One acknowledgement may cover several updates. A command may be waiting for it, so it follows one that is
+        in flight at once.
         """
         if self._ack_task is None or self._ack_task.done():
-            self._ack_task = asyncio.get_running_loop().create_task(self._send_ack())
+            self._ack_task = asyncio.get_running_loop().create_task(self._send_acks())
+
+    async def _send_acks(self) -> None:
+        version = None
+        while version != self._version:
+            version = self._version
+            await self._send_ack()
 
     def _send_fresh_ack(self) -> None:
         """Send a new acknowledgement. If one is in flight, wait for it first."""

@@ -182,13 +182,13 @@ class TrafficReports:
             traffic=self.report_if_due(now),
             calls=self.take_calls(),
             providers_to_refresh=sidecar.providers_to_refresh(),
+            version=version,
         )
         if not self.is_requested:
             return ack
         report = sidecar.status()
         return msgspec.structs.replace(
             ack,
-            version=version,
             error=report.error,
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,

@@ -6,6 +6,8 @@ import json
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import DEFAULT_POLICY
 from cli.errors import UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, print_json, print_table
@@ -49,7 +51,9 @@ def _text(value: object) -> str:
     return value if isinstance(value, str) and value else json.dumps(value)
 
 
-@commands.add("settings set", _JSON, *API_FLAGS, arguments="NAME VALUE", example="default_intention_policy deny")
+@commands.add(
+    "settings set", CONFIRM_FLAG, _JSON, *API_FLAGS, arguments="NAME VALUE", example="default_intention_policy deny"
+)
 def set_setting(args: Args) -> None:
     """Change a setting on all nodes of the datacenter.
 
@@ -76,6 +80,8 @@ def set_setting(args: Args) -> None:
         )
     for doubt in doubts:
         note(f"Note: cannot tell which nodes keep another value, because {doubt}")
+    if result["Name"].endswith("default_intention_policy") and result["Value"] == "deny":
+        confirm(args, api, DEFAULT_POLICY)
 
 
 def _other_values(api: Api, name: str, value: str) -> tuple[dict[str, str], list[str]]:

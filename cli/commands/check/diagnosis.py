@@ -25,7 +25,7 @@ _CHECKS = {
     "name": "names",
 }
 """The check for each ``Cause``. The other causes concern applications and their configuration."""
-_FAILING_CODES = ("hosts-refuse-cluster",)
+_FAILING_CODES = ("hosts-refuse-cluster", "proxy-behind")
 """The problems that fail their check, because no measurement shows them."""
 
 
@@ -58,6 +58,6 @@ def diagnosed(name: str, measured: Iterable[Finding], problems: Sequence[Problem
             yield finding
     has_failed = FAILED in statuses.values()
     for text, problem in own.items():
-        fails = problem.get("Code") in _FAILING_CODES or (has_failed and problem["Level"] < Severity.WARNING)
+        fails = (has_failed or problem.get("Code") in _FAILING_CODES) and problem["Level"] < Severity.WARNING
         status = FAILED if fails else WARNING
         yield Finding(name, statuses.get(text, status), text, problem["Remedy"])

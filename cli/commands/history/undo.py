@@ -9,6 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import INTENTION, Scope, of_any, of_change, of_unknown_change, union
 from cli.api.undo_hint import print_undo_hint, undo_command
 from cli.commands.audit_log import moment
 from cli.commands.history.output import local_time, print_change
@@ -20,7 +22,7 @@ from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import UNDO_S
 
 if TYPE_CHECKING:
-    from node.api.client.results import Obstacle, UndoResult
+    from node.api.client.results import HistoryChange, Obstacle, UndoResult
 
 _ID = re.compile(r"[0-9]+-[0-9a-f]{8}", re.IGNORECASE)
 
@@ -48,6 +50,7 @@ def _point(text: str) -> str:
     Flag("dry-run", "print the plan and change nothing", switch=True),
     Flag("partial", "skip what cannot be reverted, instead of changing nothing", switch=True),
     Flag("yes", "do not ask for confirmation on a terminal", switch=True),
+    CONFIRM_FLAG,
     Flag("json", "print the plan or the result as JSON, without asking", switch=True),
     *API_FLAGS,
     arguments="[ID] [OBJECT…]",
@@ -93,6 +96,23 @@ def undo(args: Args) -> None:
         echo(f"Undone, except for {skipped:,} skipped." if skipped else "Undone.")
     if result["Operation"]:
         print_undo_hint(args, api, result["Operation"])
+    confirm(args, api, _scope_of(result))
+
+
+def _scope_of(result: UndoResult) -> Scope:
+    """A long result lists only its first changes, and the kinds of all."""
+    kinds = result.get("Kinds", []) if _count(result) > len(result["Changes"]) else []
+    return union((*map(_scope_of_change, result["Changes"]), *map(of_any, kinds)))
+
+
+def _scope_of_change(change: HistoryChange) -> Scope:
+    kind, _, name = change["Object"].partition("/")
+    if kind == INTENTION:
+        source, _, destination = name.rpartition("/")
+        name = f"{source} => {destination}"
+    if change["Before"] is None and change["After"] is None:  # the values are withheld
+        return of_unknown_change(kind, name, None)
+    return of_change(kind, name, change["Before"], change["After"])
 
 
 def _write_and_objects(args: Args) -> tuple[str, list[str]]:

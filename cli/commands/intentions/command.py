@@ -8,13 +8,16 @@ A Kubernetes service account is ``NAMESPACE/ACCOUNT``.
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import print_warnings
+from cli.api.narrowing import NOTHING, Scope, of_intention, of_services, union
 from cli.api.undo_hint import undoable
-from cli.commands.intentions import learn, simulate
+from cli.commands.intentions import confirmation, learn, simulate
 from cli.commands.intentions.conditions import condition_lines
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
@@ -135,6 +138,7 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     *_DEFINITION_FLAGS,
     Flag("file", "treat the arguments as files, each with one intention in JSON or HCL", switch=True),
     Flag("replace", "overwrite an existing intention for the same source and destination", switch=True),
+    CONFIRM_FLAG,
     JSON_FLAG,
     *API_FLAGS,
     arguments=f"{_PAIR} | FILE…",
@@ -150,15 +154,18 @@ def create(args: Args) -> None:
         return [_stored(api, source, destination) for source, destination, _ in rows]
 
     with reporting_changes(args, state) if replace else reporting(args):
-        for source, destination, body in rows:
-            _create(api, source, destination, body, replace=replace)
+        scopes = [_create(api, source, destination, body, replace=replace) for source, destination, body in rows]
+    confirm(args, api, union(scopes))
 
 
 def _stored(api: Api, source: str, destination: str) -> object:
     return stored(api, lambda api: api.intentions.exact(source, destination))
 
 
-def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> None:
+def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> Scope:
+    """Write an intention, and return what the proxies must apply."""
+    action = body.get("Action") or body.get("action") or "allow"
+    only_widens = action != "deny" and body != {"Action": "allow"} and _denies_everything(api, source, destination)
     if replace:
         _replace(api, source, destination, body)
     else:
@@ -172,7 +179,6 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                     f"intentions delete{scope} removes it"
                 ) from None
             raise
-    action = body.get("Action") or body.get("action") or "allow"
     ports = body.get("Ports", body.get("ports"))
     row = None
     try:
@@ -189,6 +195,26 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         port = row["Ports"][0] if row.get("Ports") else None
         if result := api.intentions.check(source, destination, port).find(absent=(400, 403, 409, 500)):  # a hint
             _warn_of_overrides(result)
+    if only_widens:
+        return NOTHING
+    return of_intention(source, destination, None, body) if row is None else of_intention(*_sides(row), None, row)
+
+
+def _denies_everything(api: Api, source: str, destination: str) -> bool:
+    """Whether all calls are denied, so that no intention for this pair can narrow their access."""
+    if "*" in (source, destination):
+        return False
+    result = api.intentions.check(source, destination).find(absent=(400, 403, 409, 500))
+    if result is None or result.get("Verdict") != "denied":
+        return False
+    rows = api.intentions.matching("destination", destination).find(absent=(400, 403, 409, 500)) or {}
+    return not any(row.get("Ports") for matches in rows.values() for row in matches or ())  # only one was checked
+
+
+def _sides(row: IntentionRow) -> tuple[str, str]:
+    """Return an intention's source and destination, as they are stored."""
+    source, destination = (":".join(filter(None, _side(row, side)[1::-1])) for side in ("Source", "Destination"))
+    return source, destination
 
 
 def _verdict(result: IntentionCheck) -> Styled:
@@ -199,9 +225,10 @@ def _verdict(result: IntentionCheck) -> Styled:
     return _VERDICTS.get(result.get("Verdict", ""), plain)  # Consul sends no verdict
 
 
-def _warn_of_revocations(api: Api, *references: str) -> None:
+def _warn_of_revocations(api: Api, references: Iterable[str], unnamed: Iterable[str]) -> None:
     """A revocation denies calls whatever the intentions say. The token may not be allowed to read those."""
     names = {name for reference in references for name in reference.split(":")}
+    names -= {reference.partition(":")[2] for reference in unnamed}
     for row in api.ca.revocations().find(absent=(400, 403, 404, 500, 501)) or ():
         if (name := row.get("ServiceID") or row["Value"]) in names:
             note(f"Warning: the identity of {name} is revoked, which denies its calls. See: lictor identity list")
@@ -321,6 +348,7 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
 @commands.add(
     "intentions delete",
     *_SOURCE_DESTINATION_FLAGS,
+    CONFIRM_FLAG,
     JSON_FLAG,
     *API_FLAGS,
     arguments=f"{_PAIR} | ID",
@@ -329,6 +357,8 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
 def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
+    # With -json, a repetition finds nothing to delete, and still waits.
+    scope = NOTHING if _selects_by_id(args) else of_services(_source_and_destination(args, "delete")[1])
     with reporting(args):
         try:
             row, label = _lookup(api, args, "delete")
@@ -342,6 +372,8 @@ def delete(args: Args) -> None:
             else:  # in Consul, the intentions of a configuration entry have no ID
                 writer.intentions.delete_exact(*_source_and_destination(args, "delete"))
         echo(f"Intention deleted: {label}")
+        scope = of_intention(*_sides(row), row, None)
+    confirm(args, api, scope)
 
 
 def _require_not_hidden(api: Api, args: Args, absence: AlreadyAbsent) -> None:
@@ -466,8 +498,11 @@ def check(args: Args) -> int:
         # The reason is that of a connection, which is denied even if its requests would be allowed.
         note(with_display_names(result["Reason"].replace(": denied: its permissions", ": its permissions")))
     _warn_of_overrides(result)
+    unnamed = result.get("Unnamed", {})
+    for problem in unnamed.values():
+        note(f"Warning: {one_line(problem)}")
     if result.get("Verdict", "denied") != "denied":
-        _warn_of_revocations(api, source, destination)
+        _warn_of_revocations(api, (source, destination), unnamed)
     return 0 if result["Allowed"] else 1
 
 
@@ -495,5 +530,6 @@ def match(args: Args) -> None:
         _print_conditions(row)
 
 
+commands |= confirmation.commands
 commands |= learn.commands
 commands |= simulate.commands

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_reports, period_of
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
@@ -31,6 +32,7 @@ commands = Commands()
     "intentions learn",
     SINCE,
     Flag("apply", "write the intentions", switch=True),
+    CONFIRM_FLAG,
     Flag("prune", "with -apply: delete intentions that allow more than the observed calls", switch=True),
     Flag("route", "a service's route: {name} is one segment, and {name...} several", "SERVICE=TEMPLATE", many=True),
     Flag("openapi", "take a service's routes from its OpenAPI file, in JSON or YAML", "SERVICE=FILE", many=True),
@@ -113,6 +115,7 @@ def learn(args: Args) -> None:
 def _apply(args: Args, api: Api, changes: list[Change]) -> None:
     from cli.api.undo_hint import undoable
     from cli.commands.apply.command import print_changes, write
+    from cli.commands.apply.enforcement import scope_of
     from node.api.desired_state.batches import split_batches
 
     print_changes(changes)
@@ -120,6 +123,7 @@ def _apply(args: Args, api: Api, changes: list[Change]) -> None:
         with undoable(args, api, is_series=len(split_batches(changes)) > 1) as writer:
             write(writer, changes)
         echo("Applied.")
+    confirm(args, api, scope_of(changes))
 
 
 def _print_learned(rows: list[Row], stored_rows: list[Row], observed: MeshSeen) -> None:

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from cli.api.client import API_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import REVOCATIONS
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_if_json
+
+if TYPE_CHECKING:
+    from node.api.client.results import Expelled
 
 commands = Commands()
 
@@ -13,6 +20,7 @@ commands = Commands()
 @commands.add(
     "expel",
     Flag("force", "expel a server even if the remaining ones have no quorum", switch=True),
+    CONFIRM_FLAG,
     Flag("json", "print JSON", switch=True),
     *API_FLAGS,
     arguments="NODE",
@@ -26,8 +34,12 @@ def expel(args: Args) -> None:
     """
     api = Api.of(args)
     result = api.hosts.expel(args.positional[0], force=args.boolean("force"))
-    if print_if_json(args, result):
-        return
+    if not print_if_json(args, result):
+        _print(args, result)
+    confirm(args, api, REVOCATIONS)
+
+
+def _print(args: Args, result: Expelled) -> None:
     echo(f"Expelled {', '.join(result['Names']) or args.positional[0]}")
     echo(f"  Deleted ACL tokens: {result['Tokens']}. Tokens that were copied to it by hand stay valid")
     echo(f"  Deregistered instances: {', '.join(result['Instances']) or 'none'}")

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+import json
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import warning_of
+from cli.api.narrowing import ACCESS_KINDS, of_change, of_unknown_change
 from cli.api.undo_hint import undoable
 from cli.commands.mesh.config_chain import format_chain
 from cli.errors import CliError, UsageError
@@ -20,6 +24,7 @@ from node.api.client.subject import Read
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
 _NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
 _CAS = cas_flags("entry")
+_IMPLIED_NAMES = {"proxy-defaults": "global", "mesh": "mesh"}
 
 commands = Commands()
 
@@ -29,6 +34,22 @@ def _reporting(args: Args, api: Api, kind: str, name: str) -> AbstractContextMan
         return api.config.entry(kind, name) if name else api.config.entries(kind)
 
     return reporting_changes(args, lambda: stored(api, read_of))
+
+
+@contextmanager
+def _confirming(args: Args, api: Api, kind: str, name: str) -> Iterator[None]:
+    """Wait for the proxies if the block narrows access. If it changes nothing, it may be a repetition."""
+    kind = kind.lower()
+    if kind not in ACCESS_KINDS or args.seconds(CONFIRM_FLAG.name, 1.0) == 0:
+        yield
+        return
+    name = name or _IMPLIED_NAMES.get(kind, "")
+    before = stored(api, lambda api: api.config.entry(kind, name))
+    yield
+    after = stored(api, lambda api: api.config.entry(kind, name))
+    old, new = (json.loads(state) if isinstance(state, bytes) else None for state in (before, after))
+    is_known = before != after and all(isinstance(state, bytes | None) for state in (before, after))
+    confirm(args, api, of_change(kind, name, old, new) if is_known else of_unknown_change(kind, name, new))
 
 
 def _required(args: Args, flag: str) -> str:
@@ -46,14 +67,18 @@ def _field(entry: dict[str, Any], field: str) -> str:
     return text
 
 
-@commands.add("config write", *_CAS, JSON_FLAG, *API_FLAGS, arguments="FILE", example="canary.hcl")
+@commands.add("config write", *_CAS, CONFIRM_FLAG, JSON_FLAG, *API_FLAGS, arguments="FILE", example="canary.hcl")
 def write(args: Args) -> None:
     """Write the entry in FILE (HCL or JSON; - for stdin). An entry that conflicts with another is rejected."""
     entry = read_object(args.positional[0], "one entry: an object with Kind and Name")
     kind = _field(entry, "kind")
     name = _field(entry, "name")
     api = Api.of(args)
-    with _reporting(args, api, kind, name), warning_of(api, {"ConfigEntry": entry}):
+    with (
+        _confirming(args, api, kind, name),
+        _reporting(args, api, kind, name),
+        warning_of(api, {"ConfigEntry": entry}),
+    ):
         succeeded = api.config.put(entry, cas_params(args))
         require_cas_success(args, succeeded, f"{kind}/{name}", "written")
         echo(f"Config entry written: {kind}/{name}")
@@ -101,6 +126,7 @@ def list_names(args: Args) -> None:
     _NAME,
     Flag("filename", "file with the entry, instead of -kind and -name", "FILE"),
     *_CAS,
+    CONFIRM_FLAG,
     JSON_FLAG,
     *API_FLAGS,
     example="-kind service-router -name web",
@@ -118,7 +144,7 @@ def delete(args: Args) -> None:
         name = _required(args, "name")
     api = Api.of(args)
     change = {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}
-    with _reporting(args, api, kind, name), warning_of(api, change):
+    with _confirming(args, api, kind, name), _reporting(args, api, kind, name), warning_of(api, change):
         with undoable(args, api) as writer:
             succeeded = writer.config.delete(kind, name, cas_params(args))
         require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")

@@ -6,6 +6,8 @@ import json
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import REVOCATIONS
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
@@ -52,13 +54,15 @@ def _name(subject: dict[str, str]) -> str:
     "identity revoke",
     *_SUBJECT,
     Flag("reason", "reason, shown in the list of revocations", "TEXT"),
+    CONFIRM_FLAG,
     *API_FLAGS,
     example="-service-id web-1 -reason 'key copied'",
 )
 def revoke(args: Args) -> None:
     """Revoke an identity: its calls are rejected and its open connections are closed."""
     subject = _subject(args, "revoke")
-    headers = Api.of(args).ca.revoke({**subject, "Reason": args.text("reason")})
+    api = Api.of(args)
+    headers = api.ca.revoke({**subject, "Reason": args.text("reason")})
     echo(f"Revoked: {_name(subject)}")
     if matched := headers.get(MATCHED_HEADER):
         _print_matches(matched)
@@ -67,6 +71,8 @@ def revoke(args: Args) -> None:
             f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so no calls are affected, unless "
             "it is draining. If this was a mistake, run lictor identity restore, then revoke the right one"
         )
+    named = ":".join(filter(None, (subject.get("Service"), subject["Value"])))
+    confirm(args, api, REVOCATIONS._replace(instances=frozenset([named] if subject["Kind"] == "instance" else ())))
 
 
 def _print_matches(header: str) -> None:

@@ -107,6 +107,8 @@ class LeafEntry(Observable):
         """Additional SANs that the leaf needs, for ingress clients."""
         self.leaf_hosts: frozenset[str] = frozenset()
         """The additional SANs of the current leaf."""
+        self.root_id = ""
+        """The ID of the root that signed the current leaf; empty while that is not known."""
         self.external_chain = ""
         """That of the root which signed the current leaf."""
         self.may_violate_chain = False
@@ -270,6 +272,7 @@ class LeafManager:
         self.root_changes.notify()
         for entry in self._entries.values():
             chain = entry.external_chain
+            entry.root_id = entry.root_id or self._root_of(entry.leaf)
             self._update_chain(entry)
             if entry.external_chain != chain and (entry.hosts or entry.leaf_hosts or not entry.instance):
                 entry.may_violate_chain = True
@@ -281,6 +284,12 @@ class LeafManager:
         if not any(root.external_chain for root in roots):
             return ""
         return next((root.external_chain for root in roots if _leaf_keys().signed_by(leaf_pem, root.root_cert)), "")
+
+    def _root_of(self, leaf: Leaf | None) -> str:
+        if leaf is None or (bundle := self.roots()) is None:
+            return ""
+        signers = (root for root in bundle.roots if _leaf_keys().signed_by(leaf.cert_pem, root.root_cert))
+        return next((root.id for root in signers), "")
 
     def _update_chain(self, entry: LeafEntry) -> None:
         """Publish a change of the external chain under a new index, which ends blocking queries for the leaf."""
@@ -381,6 +390,7 @@ class LeafManager:
             if saved is not None and self._is_current(saved):
                 entry.leaf_hosts = _leaf_keys().hosts_of(saved.cert_pem)
                 entry.leaf = saved
+                entry.root_id = self._root_of(saved)
                 self._update_chain(entry)
                 entry.may_violate_chain = bool(entry.external_chain and entry.leaf_hosts)
                 entry.notify()
@@ -430,6 +440,7 @@ class LeafManager:
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
         entry.leaf_hosts = keys.hosts_of(chain)
         entry.leaf = leaf
+        entry.root_id = self._root_of(leaf)
         entry.error = None
         entry.external_chain = self.external_chain_of(chain)
         entry.may_violate_chain = bool(entry.external_chain and requested_hosts - entry.hosts)

@@ -25,6 +25,7 @@ from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.rejected import RejectedProxies
 from node.agent.streams.traffic import TrafficListener, TrafficReports
+from node.backend.state_reads.observable import Observable
 from node.config.agent_options import AgentOptions
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.errors import NodeError
@@ -78,6 +79,10 @@ class SidecarStreams:
         self._connected: dict[str, ConnectedSidecar] = {}
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
+        self._draining_processes: dict[tuple[str, str], SidecarFeed] = {}
+        """The same feeds, by sidecar ID and PID."""
+        self.changes = Observable()
+        """Notifies when a stream opens or ends, and when a proxy is sent or applies a change of access."""
         self._leaving: dict[str, ConnectedSidecar] = {}
         """By instance: the connected sidecars that were deregistered."""
         self._tasks = Tasks("sidecar streams")
@@ -170,7 +175,7 @@ class SidecarStreams:
         self._connected[sidecar_id] = sidecar
         sidecar.note = note
         sidecar.shared = shared
-        self.partition.apply_to(sidecar.feed)
+        self._follow(sidecar.feed)
         if previous is not None:
             previous.feed.close()
         tasks: list[asyncio.Task[None]] = []
@@ -198,10 +203,16 @@ class SidecarStreams:
                     self.traffic.deregistered.add(sidecar_id, sidecar.service, sidecar.instance, time.monotonic())
             if self._connected.get(sidecar_id) is sidecar:
                 del self._connected[sidecar_id]
+                self.changes.notify()
                 self.traffic.ledger.end(sidecar_id)
                 self.health.ended(sidecar_id)
                 if owner.is_envoy and not self._shutting_down:
                     self._tasks.spawn(self._end_drain(sidecar_id))
+
+    def _follow(self, feed: SidecarFeed) -> None:
+        self.partition.apply_to(feed)
+        feed.on_applied_change = self.changes.notify
+        self.changes.notify()
 
     def _record_deregistered(self, definition: ServiceDefinition) -> None:
         """Record a running sidecar whose instance is gone. That may have happened before this agent started."""
@@ -215,7 +226,7 @@ class SidecarStreams:
 
     @asynccontextmanager
     async def open_draining(
-        self, sidecar_id: str, capabilities: Capabilities, *, authorizer: Callable[[], Authorizer]
+        self, sidecar_id: str, capabilities: Capabilities, pid: str = "", *, authorizer: Callable[[], Authorizer]
     ) -> AsyncIterator[SidecarFeed]:
         """Stream the configuration to a replaced process that is still draining, so that revocations reach it.
 
@@ -226,13 +237,17 @@ class SidecarStreams:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(registered.definition, capabilities, authorizer, registered.origin.namespaced)
         feed.is_replaced = True
-        self.partition.apply_to(feed)
+        self._follow(feed)
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
+        self._draining_processes[sidecar_id, pid] = feed
         try:
             yield feed
         finally:
             self._draining_feeds.remove(draining_feed)
+            if self._draining_processes.get((sidecar_id, pid)) is feed:
+                del self._draining_processes[sidecar_id, pid]
+            self.changes.notify()
 
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
         if (existing := self._connected.get(sidecar_id)) is not None:
@@ -268,7 +283,11 @@ class SidecarStreams:
             self.call_counter.record(sidecar_id, pid, ack.open_calls)
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.owner.pid != pid:
+            if (feed := self._draining_processes.get((sidecar_id, pid))) is not None:
+                feed.record_applied(ack.version)
             return False
+        if not sidecar.owner.is_envoy:  # its stream waits for its drain
+            sidecar.feed.record_applied(ack.version)
         sidecar.acked_at = asyncio.get_running_loop().time()
         if ack.version > sidecar.applied or sidecar.feed.is_current(sidecar.applied):
             sidecar.followed_at = sidecar.acked_at
@@ -347,8 +366,12 @@ class SidecarStreams:
         for feed in self._all_feeds():
             feed.refresh()
 
+    def feeds(self) -> list[tuple[str, SidecarFeed]]:
+        """Return the feed of each process that has a stream, with its sidecar's ID."""
+        return [*((item.id, item.feed) for item in self._connected.values()), *self._draining_feeds]
+
     def _all_feeds(self) -> list[SidecarFeed]:
-        return [*(item.feed for item in self._connected.values()), *(feed for _, feed in self._draining_feeds)]
+        return [feed for _, feed in self.feeds()]
 
     def leave(self, sidecar_id: str) -> None:
         """Start a sidecar's drain, because its registration is removed."""

@@ -656,6 +656,26 @@ class Ejection(TypedDict):
     Node: NotRequired[str]
 
 
+class EnforcementProblem(TypedDict):
+    """`node.api.http.responses.enforcement.EnforcementProblem`."""
+
+    State: str
+    Reason: str
+    Message: str
+    Datacenter: str
+    Count: int
+    Proxies: list[NamedProxy]
+
+
+class EnforcementReport(TypedDict):
+    """`node.api.http.responses.enforcement.EnforcementReport`."""
+
+    Verdict: str
+    Enforced: int
+    Problems: list[EnforcementProblem]
+    Index: int
+
+
 class Event(TypedDict):
     """`node.api.http.endpoints.event.Event`."""
 
@@ -1041,6 +1061,7 @@ class IntentionCheck(TypedDict):
     ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]
     Reason: NotRequired[str]
+    Unnamed: NotRequired[dict[str, str]]
     Verdict: NotRequired[str]
 
 
@@ -1328,6 +1349,14 @@ class MirrorReport(TypedDict):
     ConsulHosts: list[str]
     CopiedHosts: list[str]
     IncompleteHosts: NotRequired[list[str]]
+
+
+class NamedProxy(TypedDict):
+    """`node.api.http.responses.enforcement.NamedProxy`."""
+
+    Node: str
+    ID: str
+    Service: str
 
 
 class Node(TypedDict):
@@ -2286,6 +2315,7 @@ class UndoResult(TypedDict):
     Reviewed: NotRequired[int]
     Skipped: NotRequired[list[Obstacle]]
     SkippedCount: NotRequired[int]
+    Kinds: NotRequired[list[str]]
 
 
 class Upstream(TypedDict):

@@ -61,6 +61,8 @@ class QuerySpec(msgspec.Struct, frozen=True):
     """The parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
     revokes_access: bool = False
     """After a reconnect, such a subscription does not wait for the others."""
+    reports_index: bool = False
+    """Agents report which index of it their proxies have applied, so its subscribers learn of every new index."""
     is_urgent: bool = False
     """It is small, and other requests or revocations depend on it, so it does not wait in the fair queue."""
     per_upstream: bool = False
@@ -136,16 +138,22 @@ QUERIES: dict[str, QuerySpec] = {
     "intentions.list": QuerySpec(rules.INTENTIONS, list[Intention], _INTENTION),
     "intentions.get": QuerySpec(rules.INTENTIONS),
     "intentions.exact": QuerySpec(rules.INTENTIONS),
-    "intentions.match": QuerySpec(rules.INTENTIONS, row_key=_INTENTION, revokes_access=True),
-    "intentions.peers": QuerySpec(rules.INTENTIONS, row_key=_INTENTION, revokes_access=True),
+    "intentions.match": QuerySpec(rules.INTENTIONS, row_key=_INTENTION, revokes_access=True, reports_index=True),
+    "intentions.peers": QuerySpec(rules.INTENTIONS, row_key=_INTENTION, revokes_access=True, reports_index=True),
     "intentions.resolve": QuerySpec(rules.REFERENCE),
-    "connect.roots": QuerySpec(rules.PUBLIC, CARoots, revokes_access=True),
+    "connect.roots": QuerySpec(rules.PUBLIC, CARoots, revokes_access=True, reports_index=True),
     "connect.ca_config": QuerySpec(_OPERATOR),
     "connect.revocations": QuerySpec(
-        rules.REVOCATIONS, list[Revocation], _keyed_by("kind", "service", "value"), revokes_access=True
+        rules.REVOCATIONS,
+        list[Revocation],
+        _keyed_by("kind", "service", "value"),
+        revokes_access=True,
+        reports_index=True,
     ),
-    "connect.linked_trust": QuerySpec(_CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True),
-    "connect.linked_rows": QuerySpec(_CATALOG, row_key=_linked_row_key, callers=Callers.AGENTS),
+    "connect.linked_trust": QuerySpec(
+        _CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True, reports_index=True
+    ),
+    "connect.linked_rows": QuerySpec(_CATALOG, row_key=_linked_row_key, callers=Callers.AGENTS, reports_index=True),
     "connect.revocation_gaps": QuerySpec(_CATALOG, list[RevocationGap]),
     "kv.get": QuerySpec(rules.KEY, KVEntry | None, per_token=True),
     "kv.list": QuerySpec(rules.KEYS, list[KVEntry], _keyed_by("key"), per_token=True),
@@ -155,18 +163,20 @@ QUERIES: dict[str, QuerySpec] = {
     "session.info": QuerySpec(_SESSIONS, is_urgent=True),
     "session.list": QuerySpec(_SESSIONS, row_key=_keyed_by("id")),
     "session.node": QuerySpec(_SESSIONS, row_key=_keyed_by("id")),
-    "config.get": QuerySpec(rules.CONFIG),
+    "config.get": QuerySpec(rules.CONFIG, reports_index=True),
     "config.list": QuerySpec(rules.CONFIG, row_key=_entry_key),
     "config.related": QuerySpec(Unfiltered.ACL),
     "canary.get": QuerySpec(by_field("service", "service")),
     "canary.list": QuerySpec(by_field("service", "service"), row_key=_keyed_by("service")),
-    "settings.get": QuerySpec(rules.PUBLIC),
+    "settings.get": QuerySpec(rules.PUBLIC, reports_index=True),
     "config.new_defaults": QuerySpec(rules.PUBLIC),
     "config.exposed_keys": QuerySpec(_MESH),
     "discovery.chain": QuerySpec(rules.PLAN, Plan, per_upstream=True),
-    "gateway.services": QuerySpec(by_field("service", "service"), list[GatewayLink], _keyed_by("service")),
+    "gateway.services": QuerySpec(
+        by_field("service", "service"), list[GatewayLink], _keyed_by("service"), reports_index=True
+    ),
     "gateway.backends": QuerySpec(rules.GATEWAY_BACKENDS),
-    "gateway.plan": QuerySpec(_CATALOG, Plan),
+    "gateway.plan": QuerySpec(_CATALOG, Plan, reports_index=True),
     "gateway.trust": QuerySpec(_CATALOG, list[TrustRow], _keyed_by("service")),
     "operator.autopilot": QuerySpec(_OPERATOR),
     "acl.token": QuerySpec(_ACL, per_token=True),

@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
+from node.backend.acl.queries import query_spec
 from node.backend.acl.tokens import using_token
 from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, ViewEvent, backend_of
@@ -49,6 +50,8 @@ class View(Observable):
         self.params = dict(params)
         self.cluster = str(params.get(CLUSTER, ""))
         """The linked cluster that is read; empty for the local one."""
+        self.reports_index = not self.cluster and query_spec(name).reports_index
+        """Whether a new index is a change, even with the same rows. See `QuerySpec.reports_index`."""
         self.error = ""
         """Why a linked cluster cannot be read."""
         self.is_unknown = False
@@ -156,6 +159,7 @@ class View(Observable):
         rows = merge(self.rows, event)
         changed = not self.is_loaded or not event.reset or rows != self.rows or is_unknown != self.is_unknown
         changed |= event.is_link_down != self.is_link_down
+        changed |= self.reports_index and event.index != self.rows_index
         if event.is_new_incarnation:
             self.incarnation += 1
             self.index = 0

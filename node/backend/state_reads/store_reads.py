@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,7 @@ from raftstate.state.result import ReadResult, Scan
 
 if TYPE_CHECKING:
     from raftstate.replica.watch import Watches
+    from raftstate.state.changes import WatchKey
     from raftstate.state.machine import Applied as MachineApplied
     from raftstate.state.machine import StateMachine
     from raftstate.state.recent import Mark
@@ -93,6 +94,10 @@ class StoreReads:
         if not isinstance(result.value, list | Scan):
             raise BadRequest(f"the result of query {name} is not a list, so it has no pages")
         return Version(await paginate(result.value, previous), result.index, applied_index)
+
+    def index_of(self, watch: Iterable[WatchKey]) -> int:
+        """Return the index of the last change to these keys."""
+        return self._machine.store.index_of(watch)
 
     def mark(self) -> Mark:
         """Return a marker for the current state, for `changed`."""

@@ -11,6 +11,7 @@ milliseconds, so that raft, heartbeats and requests are served in between.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import time
 from collections import deque
@@ -21,8 +22,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from node.backend.acl.queries import query_spec
 from node.backend.interface import ViewEvent
 from node.backend.rpc.methods import Feed
-from node.backend.state_reads.views import Rows, apply_changes, canonical, difference, rows_of
-from node.errors import Unreachable
+from node.backend.state_reads.views import Rows, apply_changes, canonical, difference, rows_of, split_canonical
+from node.errors import NodeError, Unreachable
 
 if TYPE_CHECKING:
     from raftstate.state.catalog_queries import ChangedRows
@@ -47,6 +48,9 @@ class Source(Protocol):
 
     def query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run a query."""
+
+    def index_of(self, watch: Iterable[WatchKey]) -> int:
+        """Return the index of the last change to these keys."""
 
     def mark(self) -> Any:
         """Return a marker for the current state, for `changed`."""
@@ -173,7 +177,7 @@ class _View:
         return None if missed > known else tuple(islice(self.history, known - missed, None))
 
     def refresh(self) -> bool:
-        """Apply the changes, or rerun the query; return whether its rows changed."""
+        """Apply the changes, or rerun the query; return whether there is an event for the subscribers."""
         previous_mark = self._mark
         previous_index = self.index
         self._mark = self._source.mark()
@@ -196,7 +200,7 @@ class _View:
             self.history.clear()
             self.history_start = previous_index + 1
             event = self.snapshot()
-        elif upserts or deletes:
+        elif upserts or deletes or (self.index > previous_index and query_spec(self.name).reports_index):
             if len(self.history) == HISTORY_EVENTS:
                 self.history_start = self.history[0].index
             event = ViewEvent(self.index, False, upserts, deletes)
@@ -266,6 +270,23 @@ class ViewHub:
         feed.on_close = lambda: self._unsubscribe(subscriber)
         subscriber.start(from_index)
         return True
+
+    def current_index(self, key: str) -> int:
+        """Return the index that a view with `QuerySpec.reports_index` has now; 0 if there is no such view.
+
+        The pruning of tombstones raises an index without waking the view, so this does that.
+        """
+        if (view := self._views.get(key)) is None:
+            return self._index_of_closed(*split_canonical(key))
+        if (index := self._source.index_of(view.watch)) != view.index:
+            self._mark_dirty(view)
+        return index
+
+    def _index_of_closed(self, name: str, params: str) -> int:
+        try:
+            return self._source.query(name, json.loads(params)).index if query_spec(name).reports_index else 0
+        except NodeError, ValueError:
+            return 0
 
     def _unsubscribe(self, subscriber: _RpcSubscriber) -> None:
         subscriber.view.rpc_subscribers.discard(subscriber)

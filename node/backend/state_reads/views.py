@@ -97,6 +97,12 @@ def canonical(name: str, params: Mapping[str, Any] | None) -> str:
     return name + SEPARATOR + _encode_sorted(params or {}).decode()
 
 
+def split_canonical(key: str) -> tuple[str, str]:
+    """Return the query of a shared view, and its parameters as JSON."""
+    name, _, params = key.partition(SEPARATOR)
+    return name, params
+
+
 def _plain(value: Any) -> Any:
     if isinstance(value, str):
         return str(value)

@@ -33,6 +33,7 @@ from node.observability.diagnosis.rules import (  # noqa: F401 - they register
     cluster,
     configuration,
     consensus,
+    enforcement,
     gateways,
     instances,
     jobs,

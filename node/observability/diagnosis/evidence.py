@@ -14,6 +14,7 @@ from node.backend.protocol.audit_log_rpcs import ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, Renewal
 from node.backend.protocol.down_rpcs import DownReport
+from node.backend.protocol.enforcement_rpcs import ProxyProblem
 from node.backend.protocol.history_rpcs import HistoryStatus
 from node.backend.protocol.key_rpcs import ProtectionStatus
 from node.backend.protocol.load_rpcs import Load
@@ -164,6 +165,8 @@ class Evidence:
     ignores_case: bool = False
     """Whether a service's entries apply to the other spellings of its name."""
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
+    lagging: Sequence[ProxyProblem] = ()
+    """The proxies that have not applied the stored intentions or revocations."""
     restored_callers: frozenset[str] = frozenset()
     """The services whose calls were just rejected for a revocation that no longer exists."""
     orders: Sequence[CertificateStatus] = ()

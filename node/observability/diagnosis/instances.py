@@ -69,6 +69,9 @@ class InstanceStatus(Wire, frozen=True):
     """Whether ``revocation`` applies to the whole service."""
     is_revoked_on_node: bool = False
     """Whether ``revocation`` spares the instances with its ID on other nodes."""
+    unnamed: str = ""
+    """Why a rule for this instance does not match it."""
+    has_unmatched_revocation: bool = False
     ejection_reason: str = ""
     """Callees only: why the caller's sidecar has ejected it."""
     outlier_reason: str = ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from node.backend.protocol.enforcement_rpcs import ProxyProblem
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.instances import InstanceStatus
 from raftstate.entries.ingress_paths import IngressPath
@@ -46,6 +47,8 @@ class Verdict(Wire, frozen=True):
     on_tcp_port: bool = False
     """Whether the call is denied because the intention allows only HTTP requests, and the port's protocol is TCP."""
     by_deny_permission: bool = False
+    unmatched: tuple[str, ...] = ()
+    """Why the intentions that name some of the path's instances do not apply."""
 
     @property
     def intention(self) -> str:
@@ -92,6 +95,8 @@ class Path(Wire, frozen=True):
     shares: tuple[Share, ...] = ()
     """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()
+    lagging: tuple[ProxyProblem, ...] = ()
+    """If the calls are denied or revoked: the destination's proxies that may not know that."""
     request: tuple[str, str] | None = None
     """The method and target of the one request to explain, if any."""
     sent_target: str = ""

@@ -72,6 +72,9 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
     if answer.reason.cause != NOTHING:  # otherwise its text names them
         found += (item for item in request_tests(diagnosis.evidence) if item.subject.service in path.called_services)
     remarks = [f"{item.text}: {item.remedy}" for item in found if item.text not in answer.reason.text]
+    remarks += path.verdict.unmatched
+    revoked = (item for item in (*path.callers, *path.callees) if item.has_unmatched_revocation)
+    remarks += (f"the revocation of {item.id} does not apply: {item.unnamed}" for item in revoked)
     return dataclasses.replace(answer, remarks=remarks)
 
 

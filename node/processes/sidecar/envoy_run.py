@@ -30,6 +30,7 @@ from node.version import unsupported_envoy
 from proxy.logs.console import print_status
 from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
+from raftstate.model.proxy.draining import ENVOY_LISTENER_DRAIN_S
 from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.user_errors import UserFacingError
@@ -37,8 +38,6 @@ from raftstate.user_errors import UserFacingError
 ROUTES.load_subjects()
 
 
-LISTENER_DRAIN_S = 1
-"""Envoy's drain time: how long the connections of a replaced listener stay open. A revocation takes this long."""
 ADMIN_TIMEOUT_S = 2.0
 PORT_CHECK_TIMEOUT_S = 0.5
 POLL_INTERVAL_S = 0.05
@@ -280,7 +279,7 @@ def command_line(config_path: str, admin_file: str, arguments: Sequence[str]) ->
         ("--use-dynamic-base-id", "--base-id", "--disable-hot-restart", "--restart-epoch"): (),
         ("--admin-address-path",): (admin_file,),
         ("--log-level", "-l"): ("warning",),
-        ("--drain-time-s",): (str(LISTENER_DRAIN_S),),
+        ("--drain-time-s",): (str(ENVOY_LISTENER_DRAIN_S),),
         ("--drain-strategy",): ("immediate",),
     }
     given = {argument.partition(" ")[0] for argument in arguments}  # Envoy also accepts "-l info" as one argument

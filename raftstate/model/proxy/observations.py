@@ -254,6 +254,11 @@ class ConfigError(Wire, frozen=True):
     source: str = ""
     """The service whose incoming calls are affected, or `ANY_SERVICE`."""
 
+    @property
+    def affects_callers(self) -> bool:
+        """Whether it may concern incoming calls."""
+        return bool(self.source) or not self.upstream
+
 
 class Dependencies(Wire, frozen=True):
     """The status of a proxy's dependencies, as the agent sees it. Also available for Envoy."""

@@ -42,6 +42,9 @@ class CacheFiles:
         """The same for writes that are not urgent. They are made only while ``_pending`` is empty."""
         self._dirty = asyncio.Event()
         self._urgent = asyncio.Event()
+        self.saved = asyncio.Event()
+        """Set while no urgent write is waiting or in progress."""
+        self.saved.set()
         self._closing = False
         self._failing = False
         self._tasks = Tasks("sidecar cache files")
@@ -71,6 +74,7 @@ class CacheFiles:
         self._dirty.set()
         if urgent:
             self._urgent.set()
+            self.saved.clear()
         if self._writer is None:
             self._writer = self._tasks.start_job(AgentJob.PROXY_CACHE_WRITER, self._run)
 
@@ -98,6 +102,9 @@ class CacheFiles:
                 deferred_left -= 0 if urgent else len(pending)
                 batch = {path: content() if content is not None else None for path, content in pending}
                 await asyncio.to_thread(self._write, batch, urgent)
+                if not self._pending:
+                    self.saved.set()
+            self.saved.set()
             record_success()
             if not self._closing:
                 pause_s = PAUSE_FACTOR * (time.monotonic() - started_at)

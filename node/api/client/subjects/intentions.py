@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from node.api.client.subject import Body, Read, Subject, quote
+from node.api.client.subject import Body, Params, Read, Subject, quote
 
 if TYPE_CHECKING:
-    from node.api.client.results import IntentionCheck, IntentionRow
+    from node.api.client.results import EnforcementReport, IntentionCheck, IntentionRow
 
 
 INTENTIONS_PATH = "/v1/connect/intentions"
@@ -44,6 +44,10 @@ class Intentions(Subject):
         if port is not None:
             params["port"] = port
         return self._read(f"{INTENTIONS_PATH}/check", params)
+
+    def enforcement(self, params: Params) -> Read[EnforcementReport]:
+        """Whether the proxies have applied what is stored."""
+        return self._read("/v1/connect/enforcement", params)
 
     def create(self, body: Body) -> None:
         """Create an intention that does not exist yet."""

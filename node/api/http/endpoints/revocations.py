@@ -13,7 +13,6 @@ from node.api.http.requests.context import OPERATOR_READ, OPERATOR_WRITE, Contex
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.api.http.responses.respond import json_response
 from node.api.http.writes import revoking
-from node.api.http.writes.native_instances import native_problem
 from node.api.http.writes.revoking import ON_NODE, REVOCATION_KINDS, RevocationBody
 from node.api.http.writes.writing import body_as
 from node.errors import NodeError
@@ -47,14 +46,16 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.kind not in REVOCATION_KINDS or not body.value:
         raise BadRequest(f"Kind must be one of {', '.join(REVOCATION_KINDS)} and Value must be set")
     _check_node(body.kind, body.node, body.service)
+    await revoking.require_matchable(ctx, body)
     result = await revoking.revoke(ctx, request, body)
     await _warn_of_gaps(ctx)
     headers = {}
     if body.kind not in ("serial", ON_NODE) and not await revoking.is_registered(ctx, body):
         headers[UNREGISTERED_HEADER] = "true"
-    if body.kind == "instance" and (instances := await revoking.revoked_instances(ctx, body)):
-        if problem := native_problem(instances):
-            warn(problem)
+    instances, unnamed = await revoking.revoked_instances(ctx.backend, body)
+    for problem in dict.fromkeys(item.problem for item in unnamed):
+        warn(problem)
+    if instances:
         nodes = [row.node for row in instances]
         headers[MATCHED_HEADER] = json.dumps({"Count": len(nodes), "Nodes": nodes[:MATCHED_NODES_MAX]})
     return json_response(result, headers=headers)

@@ -13,7 +13,7 @@ ENDPOINT_MODULES = (
     "acl.auth_methods", "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery",
     "mesh", "simulation", "diagnosis", "external", "acme", "federation", "ports", "sidecar_startup", "kubernetes",
     "open_calls", "settings", "virtual_addresses", "peering", "cluster_keys", "audit_log", "migration", "canary",
-    "history.routes", "lineage", "liveness", "verdicts", "openapi", "unsupported",
+    "history.routes", "lineage", "liveness", "verdicts", "enforcement", "openapi", "unsupported",
 )  # fmt: skip
 """The modules of this package that define ``routes``."""
 

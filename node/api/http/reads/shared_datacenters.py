@@ -31,8 +31,13 @@ class SharedResults[T]:
     """The error of each datacenter that could not be read. Those known to have another primary are omitted."""
 
 
-async def read_shared[T](ctx: Context, read: Callable[[Context], Awaitable[T]]) -> SharedResults[T]:
-    """Run ``read`` with the request's token in each other datacenter that has the same primary. Raises NodeError."""
+async def read_shared[T](
+    ctx: Context, read: Callable[[Context], Awaitable[T]], *, takes_s: float = 0.0, any_primary: bool = False
+) -> SharedResults[T]:
+    """Run ``read`` with the request's token in each other datacenter that has the same primary. Raises NodeError.
+
+    ``takes_s`` is how long it may block. With ``any_primary``, it runs in all federated datacenters.
+    """
     shared = SharedResults[T]()
     names = [name for name in await datacenters(ctx.home.unfiltered, ctx.home.datacenter) if name != ctx.datacenter]
     if not names:
@@ -42,13 +47,13 @@ async def read_shared[T](ctx: Context, read: Callable[[Context], Awaitable[T]]) 
 
     async def read_one(name: str) -> None:
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(TIMEOUT_S + takes_s):
                 other = await _context(ctx.home, name)
                 status = await replication_status(other.unfiltered)
-                if status["PrimaryDatacenter"] == primary:
+                if any_primary or status["PrimaryDatacenter"] == primary:
                     shared.results[name] = await read(other if other.is_remote else await _for_caller(other))
         except (NodeError, TimeoutError) as error:
-            shared.unchecked[name] = str(error) or f"no response within {TIMEOUT_S:.0f} s"
+            shared.unchecked[name] = str(error) or f"no response within {TIMEOUT_S + takes_s:.0f} s"
 
     is_primary_listed = primary in map(str.lower, (ctx.datacenter, *names))
     await gather(*map(read_one, names if is_primary_listed else [*names, primary]))

@@ -196,6 +196,11 @@ def wait_of(query: MultiMapping[str]) -> float:
     return wait_s + random.uniform(0.0, wait_s / 16)
 
 
+def given_wait_s(query: MultiMapping[str]) -> float:
+    """Return ``wait`` as it was given; 0 without it."""
+    return _wait(query.get("wait", ""))
+
+
 def node_meta(query: MultiMapping[str]) -> dict[str, str]:
     """Return the ``node-meta=key:value`` pairs."""
     pairs = (text.partition(":") for text in query.getall("node-meta", []))

@@ -140,5 +140,7 @@ class IntentionCheck(TypedDict):
     Reason: str
     ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]
+    Unnamed: NotRequired[dict[str, str]]
+    """By ``service:instance``: why the rules for that instance do not match it, and are ignored here."""
     Verdict: NotRequired[str]
     """``allowed``, ``denied``, ``all-http``, ``some-requests``, ``some-instances`` or ``except-instances``."""

@@ -97,3 +97,5 @@ class UndoResult(Wire, frozen=True):
     skipped: list[Obstacle] = []
     """What is left alone, such as a key that a session held. Unlike ``obstacles``, it does not prevent the undo."""
     skipped_count: int = 0
+    kinds: list[str] = []
+    """The kinds of all changed objects, such as ``intention``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -11,8 +12,10 @@ from node.agent.proxy_config.leaf import SERIALS_MAX
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.writes.writing import write
+from node.backend.interface import Reads
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import EXPIRED, AgentProbeReply, AgentProbeRequest, Probe
+from node.backend.selection.unnamed_instances import Unnamed, instances_with_id
 from node.errors import NodeError
 from raftstate.model.rows.catalog import CatalogService
 from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
@@ -84,13 +87,21 @@ async def _serials_of(ctx: Context, body: RevocationBody) -> dict[str, bool]:
     return {_serial_number(result.text): result.cause == EXPIRED for result in reply.results[: 2 * SERIALS_MAX]}
 
 
-async def revoked_instances(ctx: Context, body: RevocationBody) -> list[CatalogService]:
-    """Return the readable instances that have the revoked ID; none if that cannot be determined."""
-    try:
-        result = await ctx.backend.query("catalog.services_by_id", {"id": body.value})
-    except NodeError, TimeoutError:
-        return []
-    return [row for row in result.decode(list[CatalogService]) if body.service in ("", row.service_name)]
+async def revoked_instances(backend: Reads, body: RevocationBody) -> tuple[list[CatalogService], list[Unnamed]]:
+    """Return `instances_with_id` for a revoked ID; nothing if that cannot be determined."""
+    if body.kind == "instance":
+        with suppress(NodeError, TimeoutError):
+            return await instances_with_id(backend, body.value, body.service)
+    return [], []
+
+
+async def require_matchable(ctx: Context, body: RevocationBody) -> None:
+    """Raise HttpError if every instance with the revoked ID is known to lack a certificate that names it."""
+    if ctx.is_remote and ctx.access is not None:  # that datacenter may hide instances
+        return
+    instances, unnamed = await revoked_instances(ctx.unfiltered, body)
+    if instances and len(instances) == sum(item.is_only_certificate for item in unnamed):
+        raise HttpError(409, f"nothing was revoked: {unnamed[0].problem}, or revoke its certificate by serial number")
 
 
 async def is_registered(ctx: Context, body: RevocationBody) -> bool:

@@ -15,6 +15,7 @@ from node.observability.diagnosis.catalog.configuration import (
     INTENTION_MISSING,
     MISSING_SERVICE,
     NO_TARGET,
+    NOT_ENFORCED,
     READ_ENTRY,
     REPLACE,
 )
@@ -114,17 +115,18 @@ _DENIED = "calls from {callers} to {service} are denied: {reason}"
 CALLS_DENIED = Code("calls-denied", "denied", REFUSED, _DENIED, cases=ALLOW_CASES, explained_by=[_BY_INTENTION])
 CALLS_DENIED_BY_RULE = Code(
     "calls-denied-by-rule", "denied", WARNING, _DENIED, cases=ALLOW_CASES,
-    explained_by=[_BY_INTENTION], is_deliberate=True,
+    explained_by=[NOT_ENFORCED, _BY_INTENTION], is_deliberate=True,
 )
 REQUESTS_DENIED = Code("requests-denied", "denied", WARNING, _DENIED, cases=ALLOW_CASES)
 CALLS_WERE_DENIED = Code(
     "calls-were-denied", "denied", WARNING,
     "calls from {callers} to {service} are denied, but none was made in the last {age}: {reason}",
-    cases=ALLOW_CASES, explained_by=[_BY_INTENTION],
+    cases=ALLOW_CASES, explained_by=[NOT_ENFORCED, _BY_INTENTION],
 )
 _DENIALS = [CALLS_DENIED, CALLS_DENIED_BY_RULE, REQUESTS_DENIED]
 TARGET_DENIED = Code(
-    "route-target-denied", "denied", WARNING, DENIAL, ALLOW, explained_by=[_BY_INTENTION, (CALLS, _DENIALS)]
+    "route-target-denied", "denied", WARNING, DENIAL, ALLOW,
+    explained_by=[NOT_ENFORCED, _BY_INTENTION, (CALLS, _DENIALS)],
 )
 CALLS_AUDITED = Code(
     "calls-audited", "audited", WARNING,

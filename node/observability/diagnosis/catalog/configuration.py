@@ -5,6 +5,7 @@ from __future__ import annotations
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import CALLS, CLUSTER, NODE, OBJECT, PROXY, SERVICE, WHOLE_SERVICE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN, PEERING_TERMINATED
+from node.observability.diagnosis.catalog.enforcement import PROXY_BEHIND
 from node.observability.diagnosis.catalog.instances import (
     BY_EXHAUSTION,
     ENVOY_REJECTED,
@@ -98,11 +99,15 @@ REMOTE_UPSTREAM_WITHOUT_TARGET = Code(
     explained_by=[(SERVICE, [SERVICE_NOT_LINKED]), BY_PEERING], next_step="lictor why {source!q} {service!q}",
 )
 NO_TARGET = [UPSTREAM_AMBIGUOUS, UPSTREAM_WITHOUT_TARGET, REMOTE_UPSTREAM_WITHOUT_TARGET]
-INTENTION_MISSING = Code("intention-missing", "denied", REFUSED, DENIAL, ALLOW, explained_by=[(CALLS, [])])
+NOT_ENFORCED = (SERVICE, [PROXY_BEHIND])
+"""Nothing says that calls are denied while a proxy of their destination may allow them."""
+INTENTION_MISSING = Code(
+    "intention-missing", "denied", REFUSED, DENIAL, ALLOW, explained_by=[NOT_ENFORCED, (CALLS, [])]
+)
 INTENTION_DENIES = Code(
     "intention-denies", "denied", WARNING, DENIAL, REPLACE,
     {Case.INSTANCE: "if that is not intended, delete the instance's intention"},
-    explained_by=[(CALLS, [])], state=FAILING, is_deliberate=True,
+    explained_by=[NOT_ENFORCED, (CALLS, [])], state=FAILING, is_deliberate=True,
 )
 
 GATEWAY_NOT_RUNNING = Code(

@@ -11,6 +11,7 @@ from node.backend.fairness.scheduler import batches, pause
 from node.backend.fairness.subtasks import gather
 from node.backend.selection.gateways import entries_of
 from node.backend.selection.proxy_settings import endpoints_of
+from node.backend.selection.unnamed_instances import unnamed_among
 from node.observability.diagnosis.catalog.paths import REMOTE_SUBSET_INVALID
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.remote import hidden_instances, remote_callees
@@ -21,7 +22,7 @@ from node.observability.traffic.egress import ExternalServices
 from raftstate.entries.destination import stored_destination
 from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import Endpoint
-from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, InstanceHealth, ServiceProxy
+from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, InstanceHealth, ServiceProxy, to_catalog_service
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import default_port_name, port_reference
@@ -90,6 +91,12 @@ async def statuses_of(
         async for batch in batches(rows)
         for row in batch
     ]
+    unnamed = unnamed_among((to_catalog_service(row.node, row.service) for row in apps), proxies)
+    if problems := {(item.node, item.id): item.problem for item in unnamed}:
+        by_service = revoked.reason(Identity(service=apps[0].service.service))
+        statuses = [
+            _unnamed(item, problems[item.key], by_service) if item.key in problems else item for item in statuses
+        ]
     if on_node := {(row.node, row.service_id) for row in revocations if row.node}:
         statuses = [_revoked_on_node(item) if (item.node, item.id) in on_node else item for item in statuses]
     if rows and revoked.reason(Identity(service=rows[0].service.service)):
@@ -171,6 +178,14 @@ class Callees:
         """Return the names of the local instances' ports; None if none has a sidecar."""
         names = {item.name for proxy in self.sidecars.values() for item in proxy.local_service_ports or ()}
         return tuple(sorted(names)) if self.sidecars else None
+
+
+def _unnamed(instance: InstanceStatus, problem: str, service_revocation: str) -> InstanceStatus:
+    """Only a revocation of its whole service stops such an instance."""
+    is_unmatched = bool(instance.revocation) and not service_revocation
+    return msgspec.structs.replace(
+        instance, unnamed=problem, revocation=service_revocation, has_unmatched_revocation=is_unmatched
+    )
 
 
 def _revoked_on_node(instance: InstanceStatus) -> InstanceStatus:

@@ -16,9 +16,7 @@ from raftstate.model.values.clusters import qualified_name, service_key
 
 async def with_probes(collector: Collector, source: str, path: Path, found: Callees) -> Path:
     """Return the path with the results of probes from the first caller that can send them."""
-    caller = next(
-        (item for item in path.callers if not (item.agent_error or item.sidecar_error or item.cluster)), None
-    )
+    caller = next((item for item in path.callers if item.is_running and not (item.cluster or item.unnamed)), None)
     targets = [
         found.endpoints[callee.node, callee.id]
         for callee in path.callees

@@ -25,7 +25,7 @@ from raftstate.model.rows.intention import ALLOW_JWT, AUDIT, WILDCARD, Intention
 from raftstate.model.rows.ports import default_port_name
 from raftstate.model.values.clusters import peer_of
 from raftstate.model.values.identity import Identity, SpiffeId
-from raftstate.state.intentions import sides_of
+from raftstate.state.intentions import describe, sides_of
 
 
 class Verdicts:
@@ -125,6 +125,7 @@ class Verdicts:
                 name=service,
                 instance=WILDCARD,
             )
+        every_row, unmatched = _without_unmatched(every_row, self._source.service, callers, callees)
         named_callers = {row.source_name for row in every_row if row.source_service}
         named_callees = {row.destination_name for row in every_row if row.destination_service}
         verdicts: list[tuple[str, Verdict]] = []
@@ -161,6 +162,7 @@ class Verdicts:
                     by_ports=by_ports,
                     on_tcp_port=on_tcp_port,
                     by_deny_permission=decision.by_deny_permission,
+                    unmatched=unmatched,
                 )
                 if verdict.allowed == (self._request_line is None):
                     return caller, verdict
@@ -188,6 +190,23 @@ class Verdicts:
 
     def _policy(self, rows: Iterable[Intention], port: str) -> Policy:
         return compile_policy(rows, self._collector.default_allow, JwtVerifier(assumes_valid=True), port)
+
+
+def _without_unmatched(
+    rows: Sequence[Intention], source: str, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
+) -> tuple[list[Intention], tuple[str, ...]]:
+    """Return the intentions that can match these instances, and why the others cannot."""
+    sources = {item.id: item.unnamed for item in callers if item.unnamed}
+    destinations = {item.id: item.unnamed for item in callees if item.unnamed}
+    kept = []
+    problems = []
+    for row in rows:
+        of_source = sources.get(row.source_name) if row.source_service == source else None
+        if problem := of_source or (row.destination_service and destinations.get(row.destination_name)):
+            problems.append(f"the intention {describe(row)} does not apply: {problem}")
+        else:
+            kept.append(row)
+    return kept, tuple(problems)
 
 
 def _representatives(ids: Sequence[str], named: Collection[str]) -> list[str]:

@@ -187,7 +187,7 @@ async def test_a_reopened_stream_sends_the_agent_its_former_targets() -> None:
         nonlocal fail
         body = await request.read()
         answered.set()
-        if body and fail:
+        if b"Left" in body and fail:
             fail = False
             return web.Response(status=404)
         answers.append(body)
@@ -222,7 +222,7 @@ async def test_a_reopened_stream_sends_the_agent_its_former_targets() -> None:
     await open_stream(stream, Api(), 1)
     await _take(stream, 12)
     await runner.cleanup()
-    said = [json.loads(body) for body in answers if body]
+    said = [json.loads(body) for body in answers if b"Left" in body]
     assert len(said) == 1, "once, when it was taken"
     assert [one["ServiceID"] for one in said[0]["Left"]["web"]] == ["a", "c"]
 

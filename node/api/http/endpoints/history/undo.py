@@ -122,6 +122,7 @@ class Undo:
             summary.index,
             summary.skipped,
             summary.skipped_count,
+            sorted(summary.kinds),
         )
 
 
@@ -132,6 +133,7 @@ class _Summary:
         self.changes: list[h.RowChange] = []
         self.obstacles: list[h.Obstacle] = []
         self.actions: Counter[str] = Counter()
+        self.kinds: set[str] = set()
         self.obstacle_count = 0
         self.skipped: list[h.Obstacle] = []
         self.skipped_count = 0
@@ -140,6 +142,7 @@ class _Summary:
     def add(self, page: h.UndoPage) -> None:
         changes = list(map(_change_of, page.reversals))
         self.actions.update(change.action for change in changes)
+        self.kinds.update(change.object.partition("/")[0] for change in changes)
         self.obstacle_count += len(page.obstacles)
         self.index = page.index
         self.changes = sorted([*self.changes, *changes], key=attrgetter("object"))[:SHOWN_MAX]

@@ -124,6 +124,9 @@ def test_callers_removed_from_many_plain_sources_are_denied_before_anything_is_c
 
 class Feed:
     active_rule_names, mode = "", ENFORCE
+    config_version = 0
+
+    def record_applied(self, version: int) -> None: ...
 
     async def updates(self) -> AsyncIterator[SidecarUpdate]:
         yield first_update(source("web", 2))

@@ -25,6 +25,7 @@ class Session:
     next_deadline = snapshot = None
     callers: tuple[list[str], bool] = ([], False)
     rejection_summary = ""
+    is_inbound_settled = False
     lookups: ClassVar[Lookups] = {}
 
     def inbound_listeners(self) -> list[str]:
@@ -50,6 +51,10 @@ class Known:
 
 
 class Feed:
+    config_version = 0
+
+    def record_applied(self, version: int) -> None: ...
+
     def __init__(self) -> None:
         self.sent = SimpleNamespace(active_rule_names="", mode=ENFORCE)
 

@@ -1,0 +1,25 @@
+"""What the proxies must apply after a plan has been written."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cli.api.narrowing import Scope, of_any, of_change, of_services, of_unknown_change, union
+from node.api.desired_state.plan import Change
+from node.api.desired_state.rows import DesiredState
+
+
+def scope_of(changes: Sequence[Change], desired: DesiredState | None = None, *, prune: bool = False) -> Scope:
+    """Without changes, the command may be a repetition, so it waits for all that ``desired`` could have changed."""
+    if changes or desired is None:
+        return union(map(_of_change, changes))
+    scopes = [of_unknown_change(row.kind, row.name, row.fields) for row in desired.rows]
+    scopes += map(of_services, desired.fully_listed)
+    if prune:
+        scopes += map(of_any, desired.kinds)
+    return union(scopes)
+
+
+def _of_change(change: Change) -> Scope:
+    before, after = (None if row is None else row.fields for row in (change.before, change.after))
+    return of_change(change.row.kind, change.row.name, before, after)

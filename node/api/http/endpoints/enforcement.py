@@ -1,0 +1,175 @@
+"""``GET /v1/connect/enforcement``: whether the proxies have applied what is stored (Lictor extension)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from node.api.http.endpoints.intentions import resolve_reference
+from node.api.http.reads.shared_datacenters import read_shared
+from node.api.http.requests.context import BODY, Context, Routes
+from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.options import given_wait_s, query_uint
+from node.api.http.requests.permit import may_read, require_permissions
+from node.api.http.responses.enforcement import (
+    EnforcementProblem,
+    EnforcementReport,
+    NamedProxy,
+    problems_of,
+    report_of,
+)
+from node.api.http.responses.respond import json_response
+from node.api.http.writes.account_names import identity_of
+from node.backend.acl.permissions import Permission, intention_permission
+from node.backend.protocol.enforcement_rpcs import (
+    WAIT_S_MAX,
+    Enforcement,
+    GetEnforcement,
+    ProxyProblem,
+    State,
+    Subject,
+    get_enforcement,
+)
+from node.backend.selection.unnamed_instances import instances_with_id
+from node.errors import NoLeader, Refused, Unsupported
+from raftstate.acl import READ
+from raftstate.model.rows.intention import WILDCARD
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.clusters import peer_of
+
+routes = Routes("connect", read=BODY)
+NAMES_MAX = 500
+RESPONSE_S = 3.0
+"""How much longer than the wait the leader may take."""
+_IN_OTHER_DATACENTERS = {
+    Subject.INTENTIONS: Subject.INTENTIONS,
+    Subject.GATEWAYS: Subject.GATEWAYS,
+    Subject.REVOCATIONS: Subject.LINKED_TRUST,
+}
+"""What their proxies must apply when something changes here."""
+
+
+@routes.add("GET", "/v1/connect/enforcement", response=EnforcementReport)
+async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Whether the proxies have applied what is stored: ``?subject=&service=&instance=&wait=&at=``.
+
+    It waits until none is behind. ``service`` names the destinations of intentions. ``instance`` names the instances
+    that a denial or a revocation must match. All but ``wait`` and ``at`` may be repeated.
+    """
+    question = await _question(ctx, request)
+    deadline = asyncio.get_running_loop().time() + question.wait_s
+    result = await _ask(ctx, question)
+    problems = problems_of(result, "", lambda proxy: _may_name(ctx, proxy))
+    problems += await _unmatched(ctx, request.query.getall("instance", []))
+    remaining_s = max(0.0, deadline - asyncio.get_running_loop().time())
+    elsewhere, remote_problems = await _ask_others(ctx, replace(question, wait_s=remaining_s, origin=result.origin))
+    problems += remote_problems
+    enforced = result.enforced + elsewhere
+    if Subject.REVOCATIONS in question.subjects and (enforced or problems):
+        problems += await _peers(ctx)
+    return json_response(report_of(enforced, problems, result.index, is_strict=question.awaits_down))
+
+
+async def _question(ctx: Context, request: web.Request) -> GetEnforcement:
+    """Read the parameters, and check the token. Raises BadRequest, Refused."""
+    try:
+        subjects = tuple(map(Subject, request.query.getall("subject", [Subject.INTENTIONS])))
+    except ValueError:
+        raise BadRequest(f"?subject= must be one of {', '.join(Subject)}") from None
+    names = request.query.getall("service", [])
+    if names and Subject.INTENTIONS not in subjects:
+        raise BadRequest("?service= requires ?subject=intentions")
+    if len(names) > NAMES_MAX or len(request.query.getall("instance", [])) > NAMES_MAX:
+        raise BadRequest(f"?service= and ?instance= may each be given at most {NAMES_MAX} times")
+    if (wait_s := given_wait_s(request.query)) > WAIT_S_MAX:
+        raise BadRequest(f"?wait= must be at most {WAIT_S_MAX:g}s")
+    services = tuple([await _service_of(ctx, name) for name in names]) or (WILDCARD,)
+    if not may_read(request, "operator", ""):
+        require_permissions(request, *(item for subject in subjects for item in _permissions(subject, services)))
+    require_permissions(request)
+    is_strict = Subject.REVOCATIONS in subjects or Subject.ROOTS in subjects
+    index = query_uint(request, "at") or 0
+    return GetEnforcement(subjects, services, wait_s=wait_s, awaits_down=is_strict, index=index)
+
+
+async def _service_of(ctx: Context, name: str) -> str:
+    """An instance stands for its service."""
+    if not name:
+        raise BadRequest("?service= must not be empty")
+    return (await resolve_reference(ctx, await identity_of(ctx, name)))[0]
+
+
+def _permissions(subject: Subject, services: Sequence[str]) -> list[Permission]:
+    if subject is Subject.INTENTIONS:
+        return [intention_permission(name, READ) for name in services]
+    if subject is Subject.DEFAULT_POLICY:
+        return [intention_permission(WILDCARD, READ)]
+    return [Permission("mesh" if subject is Subject.GATEWAYS else "operator", READ)]
+
+
+async def _ask(ctx: Context, question: GetEnforcement) -> Enforcement:
+    try:
+        async with asyncio.timeout(question.wait_s + RESPONSE_S):
+            return await get_enforcement(ctx.unfiltered, question)
+    except TimeoutError:
+        raise NoLeader("No cluster leader: the leader did not respond in time") from None
+    except (Unsupported, Refused) as error:
+        if ctx.is_remote and isinstance(error, Refused):
+            raise
+        # A server of 0.14.0 requires operator:write for an RPC that it does not know.
+        raise HttpError(501, "a server runs an older release") from None
+
+
+def _may_name(ctx: Context, proxy: ProxyProblem) -> bool:
+    return ctx.may_read("node", proxy.node) and ctx.may_read("service", proxy.service)
+
+
+async def _unmatched(ctx: Context, references: Sequence[str]) -> list[EnforcementProblem]:
+    """Return the instances that a rule names, but cannot match. Each reference is ``ID`` or ``SERVICE:ID``."""
+    problems = []
+    for reference in dict.fromkeys(references):
+        service, _, id = reference.partition(":")
+        _, found = await instances_with_id(ctx.unfiltered, reference)
+        found += (await instances_with_id(ctx.unfiltered, id, service))[1] if id else ()
+        for item in found:
+            is_readable = ctx.may_read("service", item.service)
+            text = item.problem if is_readable else f"the certificate of {reference} names no instance"
+            may_name = is_readable and ctx.may_read("node", item.node)
+            named = (NamedProxy(item.node, item.id, item.service),) if may_name else ()
+            problems.append(EnforcementProblem(State.UNMATCHED, "unnamed-instance", text, count=1, proxies=named))
+    return problems
+
+
+async def _ask_others(ctx: Context, question: GetEnforcement) -> tuple[int, list[EnforcementProblem]]:
+    """Return how many proxies have confirmed in the federated datacenters, and the problems there."""
+    subjects = tuple(_IN_OTHER_DATACENTERS[item] for item in question.subjects if item in _IN_OTHER_DATACENTERS)
+    if not subjects:
+        return 0, []
+    question = replace(question, subjects=subjects, index=0)
+
+    async def ask(other: Context) -> tuple[int, list[EnforcementProblem]]:
+        try:
+            result = await get_enforcement(other.unfiltered, question)
+        except Unsupported:
+            return 0, [EnforcementProblem(State.UNKNOWN, "old-server", "it runs an older release", other.datacenter)]
+        except Refused as error:
+            return 0, [EnforcementProblem(State.UNKNOWN, "datacenter-refused", str(error), other.datacenter)]
+        return result.enforced, problems_of(result, other.datacenter, lambda proxy: _may_name(other, proxy))
+
+    shared = await read_shared(ctx, ask, takes_s=question.wait_s, any_primary=Subject.LINKED_TRUST in subjects)
+    problems = [problem for _, found in shared.results.values() for problem in found]
+    for name, error in shared.unchecked.items():
+        problems.append(EnforcementProblem(State.DOWN, "datacenter-unreachable", error, name))
+    return sum(count for count, _ in shared.results.values()), problems
+
+
+async def _peers(ctx: Context) -> list[EnforcementProblem]:
+    """A peer stores this cluster's revocations, but says nothing about its proxies."""
+    linked = (await ctx.unfiltered.query("connect.linked_trust", {}, mode="stale")).decode(list[LinkedTrust])
+    if not any(peer_of(row.cluster) for row in linked):
+        return []
+    text = "peers get the revocations, but do not report on their proxies. See: lictor peering list"
+    return [EnforcementProblem(State.UNKNOWN, "peer", text)]

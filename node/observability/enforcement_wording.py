@@ -1,0 +1,23 @@
+"""Why a proxy has not confirmed a change, for people."""
+
+from __future__ import annotations
+
+from node.backend.protocol.enforcement_rpcs import Reason
+
+EXPLANATIONS = {
+    Reason.UNCONFIRMED: "the agent has not confirmed the change",
+    Reason.STALLED: "the proxy has not applied the change, and may be paused",
+    Reason.REJECTED: "Envoy has rejected the change",
+    Reason.DISCONNECTED: "the proxy is not connected to its agent, but may still be running",
+    Reason.AGENT_FAILED: "the agent has failed, and the proxy still accepts calls with its previous rules",
+    Reason.ALLOWS_BY_DEFAULT: "the agent's default_intention_policy is still allow",
+    Reason.OLD_LEAF: "the proxy has no certificate of the new root yet",
+    Reason.NOT_REPLICATED: "the change has not reached this datacenter",
+    Reason.HOST_FAILED: "the host is down or cut off, so the proxy keeps its previous rules until the agent is back",
+    Reason.NATIVE: "a native application checks its callers itself",
+    Reason.OTHER_PROXY: "the proxy does not report to a Lictor agent what it has applied",
+    Reason.OLD_AGENT: "the agent runs an older release",
+    Reason.OLD_SERVER: "a server runs an older release",
+    Reason.AUDIT: "audit mode allows the calls that intentions deny",
+    Reason.PERMISSIVE: "permissive mode allows all calls in plaintext",
+}

@@ -1,0 +1,108 @@
+"""Judges the proxies of one node by its last report, by the catalog and by their ports. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.port_probe import Port
+from node.backend.protocol.enforcement_rpcs import ProxyStatus, Reason, State
+from raftstate.model.rows.catalog import (
+    CRITICAL,
+    SERF_HEALTH,
+    STREAM_CHECK,
+    VERSION_META,
+    Check,
+    ServiceInstance,
+    is_agent_down,
+    is_listening_check,
+)
+from raftstate.state.catalog_tables import destination_of
+from raftstate.state.store import Store
+
+_RELEASE_WITHOUT_REPORTS = "0.14."
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """What is known about one proxy."""
+
+    node: str
+    status: ProxyStatus
+    address: tuple[str, int] | None = None
+    """Set if the verdict depends on that port; see `with_port`."""
+
+
+def verdicts_of(
+    store: Store,
+    node: str,
+    registered: Sequence[ServiceInstance],
+    reported: Sequence[ProxyStatus],
+    *,
+    has_old_servers: bool,
+) -> Iterator[Verdict]:
+    """Yield a verdict for each affected proxy that is in the catalog, or that a live agent has reported."""
+    row = store.nodes.rows.get(node)
+    if row is None:
+        return
+    liveness = store.checks.rows.get((node, SERF_HEALTH))
+    has_failed = liveness is not None and is_agent_down(liveness)
+    is_old = row.meta.get(VERSION_META, "").startswith(_RELEASE_WITHOUT_REPORTS)
+    statuses = {} if is_old else _by_id(reported)
+    for proxy in registered:
+        checks = store.checks.by_instance.get((node, proxy.id), {})
+        status = _status_of(proxy, checks, statuses.pop(proxy.id, None), has_agent=liveness is not None)
+        if _is_behind(status) and (is_old or has_old_servers):
+            status = replace(status, reason=Reason.OLD_AGENT if is_old else Reason.OLD_SERVER)
+        elif _is_behind(status) and has_failed:
+            status = replace(status, reason=Reason.HOST_FAILED)
+        needs_port = status.reason is Reason.HOST_FAILED or (status.reason is not None and not _may_run(status))
+        yield Verdict(node, status, (proxy.address or row.address, proxy.port) if needs_port else None)
+    # These are draining, or may start from the agent's cache, or their registration is on its way.
+    for status in () if has_failed or liveness is None else statuses.values():
+        is_excused = has_old_servers and _is_behind(status)
+        yield Verdict(node, replace(status, reason=Reason.OLD_SERVER) if is_excused else status)
+
+
+def with_port(verdict: Verdict, port: Port) -> Verdict:
+    """Complete a verdict with the response of its port."""
+    status = verdict.status
+    if port is Port.ACCEPTS:
+        reason = Reason.AGENT_FAILED if status.reason is Reason.HOST_FAILED else status.reason
+        return Verdict(verdict.node, replace(status, reason=reason, is_running=True))
+    if status.reason is Reason.HOST_FAILED:
+        return Verdict(verdict.node, status)
+    return Verdict(verdict.node, replace(status, reason=None))
+
+
+def _status_of(
+    proxy: ServiceInstance, checks: Mapping[tuple[str, str], Check], reported: ProxyStatus | None, *, has_agent: bool
+) -> ProxyStatus:
+    service = destination_of(proxy)
+    if proxy.proxy is None:
+        return ProxyStatus(proxy.id, service, True, Reason.NATIVE)
+    has_connected = has_agent and any(check.name == STREAM_CHECK for check in checks.values())
+    if reported is not None and (has_connected or reported.reason is not Reason.DISCONNECTED):
+        return reported
+    if has_connected:
+        is_running = any(check.name == STREAM_CHECK and check.status != CRITICAL for check in checks.values())
+        return ProxyStatus(proxy.id, service, is_running, Reason.UNCONFIRMED)
+    own_checks = [check for check in checks.values() if is_listening_check(check)]
+    may_run = reported is not None or all(check.status != CRITICAL for check in own_checks)
+    return ProxyStatus(proxy.id, service, may_run, Reason.OTHER_PROXY)
+
+
+def _by_id(statuses: Sequence[ProxyStatus]) -> dict[str, ProxyStatus]:
+    """During a reload, a proxy has several processes. One that has not confirmed stands for all."""
+    ordered = sorted(statuses, key=lambda status: (status.reason is not None, status.is_running))
+    return {status.id: status for status in ordered}
+
+
+def _is_behind(status: ProxyStatus) -> bool:
+    return status.reason is not None and status.reason.state is State.BEHIND
+
+
+def _may_run(status: ProxyStatus) -> bool:
+    """A proxy that is behind counts even if it has stopped, because it could start with its agent's old views."""
+    return status.is_running or _is_behind(status)
