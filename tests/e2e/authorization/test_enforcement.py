@@ -1,0 +1,346 @@
+"""A command that narrows access says whether every proxy has applied the change."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node.backend.protocol.enforcement_rpcs import GetEnforcement, Reason, Subject, get_enforcement
+from node.errors import NoLeader, Unsupported
+from node.observability.diagnosis.rules import enforcement as rules
+from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META
+from raftstate.state import changes
+from tests.support.nodes.enforcing import Site, site
+from tests.support.promises import PATIENCE_S, eventually
+
+DENY = ("intentions", "create", "-replace", "-deny", "web", "db")
+ALLOW = ("intentions", "create", "-replace", "web", "db")
+DB = "client-1 (db-1-sidecar-proxy)"
+QUICK_FAILURE = {"dc1": '[liveness]\nheartbeat = "200ms"\nnode_ttl = "1s"'}
+
+
+def file(directory: Path, content: Any) -> str:
+    (path := directory / "input.json").write_text(json.dumps(content))
+    return str(path)
+
+
+async def has_failed(mesh: Site, node: str = "client-1") -> bool:
+    checks = await mesh.dc1.get(f"/v1/health/node/{node}")
+    return any(check["CheckID"] == SERF_HEALTH and check["Status"] == "critical" for check in checks)
+
+
+async def test_every_command_that_narrows_access_waits(tmp_path: Path) -> None:
+    defaults = {"Kind": "service-defaults", "Name": "db"}
+    entry = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "job", "Action": "allow"}]}
+    async with site(tmp_path, clients=2) as mesh:
+        await mesh.silent(*DENY)
+        await mesh.register("db-2", Connect={"SidecarService": {}})
+        await mesh.silent(*DENY)
+        await mesh.silent("identity", "revoke", "-service", "old")
+        await mesh.start("db-1")
+        await mesh.start("web-1", "server-1")
+        await mesh.silent(*ALLOW)
+        await mesh.enforced(*DENY)
+        await mesh.silent("intentions", "delete", "web", "db")
+        await mesh.silent("intentions", "create", "-verb", "GET", "web", "db")
+        await mesh.enforced("intentions", "create", "-replace", "-verb", "PUT", "web", "db")
+        await mesh.enforced("intentions", "delete", "web", "db")
+        await mesh.enforced("intentions", "create", "-deny", "*", "*", on="2 proxies")
+        await mesh.silent("config", "write", file(tmp_path, entry))
+        await mesh.enforced("config", "delete", "-kind", "service-intentions", "-name", "db")
+        await mesh.silent("config", "write", file(tmp_path, defaults | {"Meta": {"lictor-intentions": "audit"}}))
+        await mesh.enforced("config", "write", file(tmp_path, defaults))
+        await mesh.silent("apply", file(tmp_path, entry))
+        written = (await mesh.dc1.get("/v1/history?limit=1"))["Entries"][0]["ID"]
+        await mesh.enforced("undo", written)
+        await mesh.enforced("identity", "revoke", "-service-id", "job-1", on="2 proxies")
+        await mesh.silent("settings", "set", "default_intention_policy", "allow")
+        await eventually(lambda: mesh.sidecars["db-1"][0].sidecar.config.default_allow)
+        await mesh.enforced("settings", "set", "default_intention_policy", "deny", on="2 proxies")
+        assert not mesh.sidecars["db-1"][0].sidecar.config.default_allow
+        await mesh.start("db-3", "client-2")
+        await mesh.enforced("expel", "client-2", on="2 proxies")
+
+
+async def test_a_proxy_that_is_behind_is_named_until_it_has_caught_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    denial = file(tmp_path, {"Intentions": [{"Source": "job", "Destination": "db", "Action": "deny"}]})
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.start("web-1")
+        await mesh.enforced("intentions", "confirm", on="2 proxies")
+        mesh.mute("db-1")
+        await mesh.enforced("intentions", "create", "-deny", "db", "web")
+        output = await mesh.behind(*DENY)
+        assert DB in output
+        repetition = shlex.split(output.rpartition("To wait again: lictor ")[2])
+        await mesh.behind(*repetition)
+        await mesh.behind("apply", denial)
+        assert "Nothing to do" in await mesh.behind("apply", denial)
+        assert '"Changed": false' in await mesh.behind(*DENY, "-json")
+        await mesh.silent(*DENY, "-confirm-within=0")
+
+        _, output = await mesh.lictor("why", "web", "db")
+        assert "not enforced by db-1-sidecar-proxy on client-1" in output.splitlines()[0]
+        code, output = await mesh.lictor("status", "-check")
+        assert (code, "not enforced by db-1-sidecar-proxy on client-1" in output) == (0, True), output
+        monkeypatch.setattr(rules, "PROBLEM_LAG_S", 1.0)
+        assert [(await mesh.lictor(*words))[0] for words in (["status"], ["status", "-check"], ["check"])] == [
+            0,
+            1,
+            1,
+        ]
+        with monkeypatch.context() as patch:
+            patch.setattr("sys.argv", ["consul"])
+            code, output = await mesh.lictor("intention", *DENY[1:], "-confirm-within=100ms")
+        assert (code, "Warning: stored, but not enforced everywhere" in output) == (0, True), output
+
+        mesh.mute("db-1", is_muted=False)
+        await mesh.enforced(*repetition)
+        assert "not enforced" not in (await mesh.lictor("status"))[1]
+
+
+async def test_a_failed_host_fails_a_denial_only_while_its_proxy_accepts_calls(tmp_path: Path) -> None:
+    async with site(tmp_path, settings=QUICK_FAILURE) as mesh:
+        await mesh.start("db-1")
+        await mesh.start("web-1", "server-1")
+        await mesh.enforced("intentions", "confirm", on="2 proxies")
+        await mesh.dc1.stop("client-1")
+        await eventually(lambda: has_failed(mesh))
+        assert f"{DB}: the agent has failed" in await mesh.behind(*DENY)
+
+        await mesh.stop("db-1")
+        code, output = await mesh.lictor(*DENY)
+        assert (code, f"cannot confirm: {DB}: the host is down" in output) == (0, True), output
+        assert "Enforced on" not in output
+        await mesh.enforced("intentions", "create", "-deny", "db", "web")
+        assert DB in await mesh.behind("identity", "revoke", "-service", "job")
+
+        await mesh.dc1.start("client-1")
+        await mesh.enforced("intentions", "confirm", "-revocations")
+
+
+async def test_a_stopped_sidecar_is_confirmed_only_through_its_agent_and_its_port(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        port = (await mesh.start("db-1")).ports.public_port
+        await mesh.start("db-2", "server-1")
+        await mesh.enforced(*DENY, on="2 proxies")
+        await mesh.stop("db-1")
+        await mesh.silent(*ALLOW)
+        await mesh.enforced(*DENY)
+
+        with socket.create_server(("", port)):
+            await mesh.silent(*ALLOW)
+            await eventually(lambda: mesh.agent().applied_reports._reported[0].problem, equals=Reason.DISCONNECTED)
+            assert f"{DB}: the proxy is not connected" in await mesh.behind(*DENY)
+        await mesh.enforced(*DENY)
+
+        await mesh.dc1.stop("client-1")
+        await mesh.silent(*ALLOW)
+        assert f"{DB}: the agent has not confirmed" in await mesh.behind(*DENY)
+
+
+async def test_nothing_is_confirmed_before_it_is_in_the_cache(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.enforced("intentions", "confirm")
+        files: Any = mesh.agent()._cache_files
+        write, loop, may_write = files._write, asyncio.get_running_loop(), asyncio.Event()
+        files._write = lambda *batch: (
+            asyncio.run_coroutine_threadsafe(may_write.wait(), loop).result(),
+            write(*batch),
+        )
+        try:
+            await mesh.behind(*DENY)
+        finally:
+            may_write.set()
+        await mesh.enforced(*DENY)
+
+
+async def test_what_cannot_be_confirmed_is_never_called_enforced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def warns(text: str, *words: str) -> None:
+        code, output = await mesh.lictor(*words)
+        assert (code, text in output, "Enforced on" in output) == (0, True, False), output
+
+    async def fail(*_: Any) -> None:
+        raise error
+
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.dc1.put("/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+        for mode, fields in {
+            "audit": {"Meta": {"lictor-intentions": "audit"}},
+            "permissive": {"MutualTLSMode": "permissive"},
+        }.items():
+            await mesh.dc1.put("/v1/config", {"Kind": "service-defaults", "Name": "db", **fields})
+            await warns(f"applied, but denied calls still pass: {DB}: {mode} mode", *DENY)
+        await mesh.enforced("config", "delete", "-kind", "service-defaults", "-name", "db")
+
+        error: Exception
+        with monkeypatch.context() as patch:
+            patch.setattr("node.api.http.endpoints.enforcement.get_enforcement", fail)
+            error = Unsupported("unknown operator RPC")
+            await warns("cannot confirm that the proxies have applied this: a server runs an older release", *DENY)
+            await mesh.silent("intentions", "create", "-deny", "web", "cache")
+            error = NoLeader()
+            await warns("cannot confirm that the proxies have applied this", *DENY, "-confirm-within=300ms")
+
+        await mesh.register("db-2", Connect={"Native": True})
+        await warns("cannot confirm: client-1 (db-2): a native application", *DENY)
+        with socket.create_server(("", 0)) as other_proxy:
+            await mesh.register("db-2", Connect={"SidecarService": {"Port": other_proxy.getsockname()[1]}})
+            await warns("cannot confirm: client-1 (db-2-sidecar-proxy): the proxy does not report", *DENY)
+
+        monkeypatch.setattr("node.agent.agent.LICTOR_VERSION", "0.14.0")
+        mesh.agent().reload(mesh.dc1.config.node("client-1"))
+        nodes = (await mesh.dc1.leader()).core.store().nodes.rows
+        await eventually(lambda: nodes["client-1"].meta[VERSION_META], equals="0.14.0")
+        await warns(f"cannot confirm: {DB}: the agent runs an older release", *DENY)
+
+
+async def test_a_restore_and_the_pruning_of_tombstones_raise_no_alarm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.start("db-2", "server-1")
+        await mesh.enforced(*DENY, on="2 proxies")
+        backup = (await mesh.dc1.request("GET", "/v1/snapshot")).body
+        await mesh.silent("intentions", "create", "job", "db")
+        await mesh.enforced("intentions", "delete", "job", "db", on="2 proxies")
+        await mesh.dc1.put("/v1/snapshot", backup)
+        await mesh.enforced("intentions", "confirm", "-revocations", "*", on="2 proxies")
+
+        backup = (await mesh.dc1.request("GET", "/v1/snapshot")).body
+        await mesh.silent(*ALLOW)
+        await mesh.enforced("intentions", "confirm", on="2 proxies")
+        mesh.mute("db-1")
+        await mesh.dc1.put("/v1/snapshot", backup)
+        assert DB in await mesh.behind("intentions", "confirm"), "its index is higher, but it has the allow"
+        mesh.mute("db-1", is_muted=False)
+
+        monkeypatch.setattr(changes, "TOMBSTONES_MAX", 4)
+        for number in range(6):
+            path = f"/v1/connect/intentions/exact?source=a&destination=other{number}"
+            await mesh.dc1.put(path, {"Action": "allow"})
+            await mesh.dc1.request("DELETE", path)
+        assert (await mesh.dc1.leader()).core.store().floors.rows["intention-destination"]
+        await mesh.enforced("intentions", "confirm", on="2 proxies")
+
+
+async def test_a_narrow_token_gets_the_same_verdict_without_hidden_names(tmp_path: Path) -> None:
+    async def token_for(name: str, text: str) -> str:
+        await mesh.dc1.put("/v1/acl/policy", {"Name": name, "Rules": text})
+        return str((await mesh.dc1.put("/v1/acl/token", {"Policies": [{"Name": name}]}))["SecretID"])
+
+    async with site(tmp_path, acl=True, clients=0) as mesh:
+        await mesh.start("db-1", "server-1")
+        owner = await token_for("owner", 'service "db" { policy = "write" intentions = "write" }')
+        other = await token_for("other", 'service "web" { policy = "write" }')
+        await mesh.enforced("intentions", "confirm")
+        mesh.mute("db-1")
+        output = await mesh.behind(*DENY, token=owner)
+        assert ("1 hidden proxy" in output, "server-1" in output) == (True, False), output
+        for token, query in ((other, "service=db"), (owner, "subject=revocations"), ("", "")):
+            assert (await mesh.dc1.request("GET", f"/v1/connect/enforcement?{query}", token=token)).status == 403
+        for query in ("subject=x", "wait=2m", "service=", "subject=roots&service=db"):
+            assert (await mesh.dc1.request("GET", f"/v1/connect/enforcement?{query}")).status == 400
+
+
+async def test_gateways_confirm_what_they_enforce(tmp_path: Path) -> None:
+    links = {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "db"}]}
+    async with site(tmp_path) as mesh:
+        await mesh.dc1.put("/v1/config", links)
+        await mesh.dc1.put("/v1/config", {"Kind": "ingress-gateway", "Name": "edge"})
+        await mesh.start("egress-1", kind="terminating-gateway")
+        await mesh.start("edge-1", kind="ingress-gateway")
+        await mesh.enforced(*DENY)
+        await mesh.enforced("intentions", "create", "-deny", "*", "*")
+        await mesh.silent("intentions", "create", "-deny", "web", "cache")
+        await mesh.enforced("identity", "revoke", "-service", "web", on="2 proxies")
+        await mesh.enforced("config", "delete", "-kind", "ingress-gateway", "-name", "edge")
+        mesh.mute("egress-1")
+        assert "egress-1" in await mesh.behind("intentions", "create", "-deny", "job", "db")
+        assert "egress-1" in await mesh.behind("config", "write", file(tmp_path, links | {"Services": []}))
+
+
+async def test_the_leader_learns_which_root_each_leaf_has(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        root = (await mesh.dc1.get("/v1/connect/ca/roots"))["ActiveRootID"]
+        question = GetEnforcement((Subject.ROOTS,), leaf_root=root, wait_s=PATIENCE_S)
+        assert (await get_enforcement(mesh.dc1.backend(), question)).enforced == 1
+        result = await get_enforcement(mesh.dc1.backend(), GetEnforcement((Subject.ROOTS,), leaf_root="other"))
+        assert [proxy.reason for proxy in result.proxies] == [Reason.OLD_LEAF]
+
+
+async def test_a_restarted_server_learns_the_reports_again(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.enforced(*DENY)
+        await mesh.dc1.stop("server-1")
+        await mesh.dc1.start("server-1")
+        await mesh.enforced("intentions", "confirm")
+
+
+async def test_federated_datacenters_are_asked_too(tmp_path: Path) -> None:
+    primary = dict.fromkeys(("dc1", "dc2"), 'primary_datacenter = "dc1"')
+    async with site(tmp_path, datacenters=2, clients=0, settings=primary) as mesh:
+        await mesh.start("db-1", "server-1", "dc2")
+        await mesh.enforced(*DENY)
+        assert mesh.sidecars["db-1"][0].sidecar.config.intentions
+        await mesh.enforced("identity", "revoke", "-service", "job")
+        mesh.mute("db-1")
+        output = await mesh.behind("intentions", "create", "-deny", "job", "db")
+        assert "server-1 (db-1-sidecar-proxy) in datacenter dc2" in output
+        await mesh.behind("identity", "revoke", "-service", "web")
+
+        await mesh.datacenters.partition("dc2")
+        code, output = await mesh.lictor(*DENY)
+        assert (code, "cannot confirm: datacenter dc2" in output) == (0, True), output
+        assert "datacenter dc2" in await mesh.behind("identity", "revoke", "-service", "cron")
+
+
+async def test_a_rule_for_an_instance_without_its_own_certificate_is_not_enforced(tmp_path: Path) -> None:
+    revoke = ("identity", "revoke", "-service-id")
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        await mesh.silent(*ALLOW)
+        await mesh.enforced(*revoke, "web-1")
+        await mesh.register("web-1", Connect={"Native": True})
+        code, output = await mesh.lictor("why", "web-1", "db")
+        assert (code, "the revocation of web-1 does not apply" in output) == (0, True), output
+
+        assert "web:web-1 is a native application" in await mesh.behind(
+            "intentions", "create", "-deny", "web-1", "db"
+        )
+        assert len(await mesh.dc1.get("/v1/connect/intentions")) == 2
+        for source in ("web-1", "web"):
+            code, output = await mesh.lictor("intentions", "check", source, "db")
+            assert (code, output.splitlines()[0], "is a native application" in output) == (0, "Allowed", True), output
+            assert "is revoked" not in output
+        code, output = await mesh.lictor("why", "web-1", "db")
+        assert (code, "the intention web:web-1 => db does not apply" in output) == (0, True), output
+
+        await mesh.register("web-2", Connect={"Native": True})
+        code, output = await mesh.lictor(*revoke, "web-2")
+        assert (code, "nothing was revoked" in output) == (1, True), output
+        await mesh.register("web-2", "server-1")
+        assert "web:web-2 is a native application" in await mesh.behind(*revoke, "web-2")
+
+        with socket.create_server(("", 0)) as other_proxy:
+            port = other_proxy.getsockname()[1]
+            check = {"TCP": f"127.0.0.1:{port}", "Interval": "10s", "Status": "passing"}
+            await mesh.register("web-3", Connect={"SidecarService": {"Port": port, "Check": check}})
+            code, output = await mesh.lictor(*revoke, "web-3")
+            assert (code, "such as Consul's" in output) == (1, True), output
+        assert [row["Value"] for row in await mesh.dc1.get("/v1/connect/revocations")] == ["web-1", "web-2"]
