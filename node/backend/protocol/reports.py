@@ -100,7 +100,7 @@ class PairTraffic(_Row, frozen=True):
     """The requests of ``latency`` in fine buckets."""
     tcp_bytes_per_s: int = 0
     in_flight: tuple[ObservedRequest, ...] | None = None
-    """The requests that have not ended. None without open connections, or if an agent or sidecar runs 0.13.0."""
+    """The requests that have not ended. None without open connections, or if the sidecar does not report them."""
 
 
 class RouteTraffic(_Row, frozen=True):
@@ -235,7 +235,7 @@ class AgentTraffic(_Row, frozen=True):
     processes: tuple[ProcessStatus, ...] = ()
     lossy_links: tuple[LossyLink, ...] = ()
     own_settings: dict[str, str] | None = None
-    """Its files' values for settings that the cluster owns, which take precedence. None from agents of 0.13.0."""
+    """Its files' values for settings that the cluster owns, which take precedence. None if they are unknown."""
 
 
 EXPIRED = "expired"

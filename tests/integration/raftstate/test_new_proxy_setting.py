@@ -5,7 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
-DECLARATION = 'local_idle_timeout_ms: Annotated[float, Declared("LocalIdleTimeoutMs", INBOUND_HTTP, level=8)] = 0.0'
+from cli.compiled import ROOT
+
 PROGRAM = """
 import importlib.util, sys
 
@@ -18,8 +19,10 @@ from cli.reference.entries import entries_page
 from node.api.http.endpoints.config import checked_entry
 from node.api.http.requests.errors import HttpError
 from node.api.http.writes.envoy_warnings import _CLOSED_BY_SETTING
-from raftstate.entries.kinds.service_defaults import DefaultsEntry
+from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.state.commands import SetConfigEntry
+from raftstate.state.levels import required_level
 
 def stored(kind, **fields):
     try:
@@ -38,12 +41,16 @@ assert at_the_proxy({}, defaults, everyone) == 2
 assert at_the_proxy({"local_idle_timeout_ms": 3}, defaults, everyone) == 3
 assert "must not be negative" in stored("service-defaults", LocalIdleTimeoutMs=-1)
 assert "not a non-negative number" in stored("proxy-defaults", Config={"local_idle_timeout_ms": "soon"})
-assert DefaultsEntry.field_levels["local_idle_timeout_ms"] == 8
+written = SetConfigEntry("service-defaults", "web", {"LocalIdleTimeoutMs": 2})
+assert required_level(written).level == LEVEL, "give the example the level of this release"
 assert _CLOSED_BY_SETTING["service-defaults"]["LocalIdleTimeoutMs"] == "inbound HTTP connections"
 assert "LocalIdleTimeoutMs" in entries_page()
 """
 
 
 def test_one_line_declares_a_setting() -> None:
-    done = subprocess.run([sys.executable, "-c", PROGRAM, DECLARATION], capture_output=True, text=True, check=False)
+    pages = (ROOT / "CONTRIBUTING.md", *(ROOT / "docs" / "design").glob("*.md"))
+    lines = (line.strip() for page in pages for line in page.read_text().splitlines())
+    (example,) = (line for line in lines if line.startswith("local_idle_timeout_ms:"))
+    done = subprocess.run([sys.executable, "-c", PROGRAM, example], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -17,10 +17,7 @@ from tests.support.nodes.released import PREVIOUS, command, released
 SMALLEST_ENTRIES = """
 import json
 import msgspec.inspect as shape
-try:
-    from raftstate.chain import KINDS  # up to 0.7.0
-except ImportError:
-    from raftstate.entries import KINDS
+from raftstate.entries import KINDS
 
 def values(form):
     if isinstance(form, shape.StructType):
@@ -34,7 +31,7 @@ def values(form):
     elif isinstance(form, shape.DictType):
         yield from ({"key": one} for one in values(form.value_type))
 
-schemas = {name: getattr(kind, "schema", None) or kind.form for name, kind in KINDS.items()}  # "form" in 0.3.0
+schemas = {name: kind.schema for name, kind in KINDS.items()}
 print(json.dumps([[name, one] for name, schema in schemas.items() for one in values(shape.type_info(schema))]))
 """
 """Prints, for every key of every kind, an entry with only that key."""

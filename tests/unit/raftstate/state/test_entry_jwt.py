@@ -10,7 +10,6 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import EntryJwts
-from raftstate.state.levels import required_level
 from tests.support.state.log import Log
 
 KIND = "service-intentions"
@@ -215,13 +214,12 @@ def test_an_entry_with_only_a_meta_goes_with_its_last_source() -> None:
     assert not log.machine.store.of(EntryJwts).rows
 
 
-def test_until_the_upgrade_is_finalized_an_entry_follows_its_sources() -> None:
+def test_in_the_logs_of_level_9_an_entry_follows_its_sources() -> None:
     log = Log(level=9)
     for command in (entry(APP), delete("app"), with_meta(APP, owner="ci"), upsert("a")):
         log.do(command)
     assert (read(log)["Meta"], enforced(log, "a")) == ({}, None)
     assert not log.machine.store.of(EntryJwts).rows
-    assert required_level(entry()).level == required_level(c.SetEntryJwt("shop", None, {})).level == 10
 
 
 def test_below_the_feature_level_the_state_matches_older_servers() -> None:

@@ -5,6 +5,7 @@ import datetime
 import pytest
 
 from node.server.duties.gone_hosts import cleanup, removal
+from raftstate.model.level_rules import rules_at
 from raftstate.model.rows.hosts import Host, StoredJoinToken
 from raftstate.state import commands as c
 from raftstate.state.hosts import Hosts, is_banned, keep_hosts, latest_expulsion
@@ -51,6 +52,6 @@ def test_a_later_expulsion_deletes_what_has_expired(log, expel, days, revocation
 def test_a_restore_revokes_only_the_ephemeral_hosts_whose_leaves_may_be_valid(log, has_leaves):
     log.do(c.ExpelEphemeralHost("n1", has_leaves))
     restored = Log().machine.store
-    keep_hosts(Step(restored, 10, ""), log.machine.store, 6)
+    keep_hosts(Step(restored, 10, ""), log.machine.store, rules_at(6))
     assert is_banned(restored, HOST_ID, "n1")
     assert bool(restored.revocations.rows) == has_leaves
