@@ -23,6 +23,7 @@ from proxy.config.configuration import Configuration
 from proxy.dns.nameservers import Server, host_nameservers
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
+from proxy.net.dns_query import parse_query
 from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.proxy.observations import LOOKUP_FAILED, UNKNOWN_MESH_NAME, UNKNOWN_NAME
 from raftstate.model.proxy.redirection import RELAY_PRIORITY
@@ -69,7 +70,7 @@ class Resolver:
         if len(query) < HEADER_BYTES or query[2] & 0x80:
             return b""
         try:
-            request = DNSRecord.parse(query)
+            request = parse_query(query)
             (question,) = request.questions
         except _MALFORMED:
             return query[:2] + bytes((0x80 | query[2] & 0x79, RCODE.FORMERR)) + bytes(8)

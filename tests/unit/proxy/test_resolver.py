@@ -21,6 +21,7 @@ from proxy.net.resolved_names import NAMES_PER_ADDRESS_MAX, ResolvedNames, reque
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpdate
 from raftstate.model.proxy.transparent import DnsMessage, MeshService, TransparentConfig, alias_address, restriction
+from tests.support.api.dns_queries import COSTLY_QUERIES
 
 SERVICES = (
     MeshService("Api", "240.1.2.3", had_sidecars=True),
@@ -159,6 +160,8 @@ async def test_tcp_queries_and_malformed_ones(resolving: Any) -> None:
     assert (reply.a.rtype, str(reply.a.rdata)) == (QTYPE.AAAA, "fd6c:6963:746f::f001:203")
     pointer_loop = b"\0\1\1\0\0\1" + bytes(6) + b"\xc0\x0c\0\1\0\1"
     assert (await exchange_tcp(*address, pointer_loop))[3] == RCODE.FORMERR
+    for query in COSTLY_QUERIES.values():
+        assert (await exchange_tcp(*address, query))[3] == RCODE.FORMERR
     assert await resolver.respond(bytes(reply.pack()), udp=True) == b"", "a response is never answered"
     await server.close()
 

@@ -23,6 +23,7 @@ from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
 from tests.support.api.dns import ask, resolving, settle, values
+from tests.support.api.dns_queries import COSTLY_QUERIES
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.state.log import at_level
 
@@ -243,6 +244,13 @@ async def test_junk_is_answered_or_dropped(tmp_path: Path) -> None:
         reply = await dns.respond(b"\x12\x34" + b"\x00\x00" + b"\xff\xff" * 4, udp=True)
         assert reply is not None
         assert DNSRecord.parse(reply).header.rcode == RCODE.FORMERR
+
+
+async def test_a_query_that_is_costly_to_parse_is_a_format_error(tmp_path: Path) -> None:
+    async with resolving(tmp_path) as (_, dns):
+        for query in COSTLY_QUERIES.values():
+            reply = await dns.respond(query, udp=True)
+            assert DNSRecord.parse(reply).header.rcode == RCODE.FORMERR
 
 
 async def test_warning_instances_are_weighted_and_critical_ones_omitted(tmp_path: Path) -> None:
