@@ -24,6 +24,7 @@ from raftstate.model.rows.registration_limits import (
     TAGS_BYTES_MAX,
     TAGS_MAX,
 )
+from raftstate.state.free_form import TOO_DEEP, unstorable_fields
 from raftstate.state.names import (
     is_text,
     require_description,
@@ -51,6 +52,8 @@ def catalog_problem(rows: Iterable[Node | ServiceInstance | Check]) -> str:
                     require_node(row)
                 case ServiceInstance():
                     validated_service(row, rules_at(LEVEL))
+                    if field := next(unstorable_fields(row), ""):
+                        return f"{field} of service {row.id or row.service!r} {TOO_DEEP}"
                 case Check():
                     require_check(row)
     except Refused as error:

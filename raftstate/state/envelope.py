@@ -27,12 +27,8 @@ from raftstate.state.commands import (
     UpsertToken,
 )
 from raftstate.state.families import handlers
+from raftstate.state.free_form import TOO_DEEP, is_storable, unstorable_fields
 from raftstate.state.request_ids import HASH_BYTES
-
-DEPTH_MAX = 32
-"""Maximum nesting of free-form values such as ``config``. It is far below the decoder's recursion limit, which
-differs between replicas, so that all replicas reject the same commands.
-"""
 
 
 class MalformedCommand(RaftError, ValueError):
@@ -102,7 +98,7 @@ def decode_envelope(data: bytes) -> Envelope[Command]:
     return envelope
 
 
-_TOO_DEEP = f"a free-form value is nested deeper than {DEPTH_MAX} levels or cannot be represented in JSON"
+_TOO_DEEP = f"a free-form value {TOO_DEEP}"
 
 
 def _check_free_form(command: Any) -> None:
@@ -130,33 +126,14 @@ def _check_batch(command: Batch) -> None:
 
 
 def _check_service(service: ServiceInstance) -> None:
-    if service.tagged_addresses:
-        _require_json(service.tagged_addresses)
-    if service.proxy is not None:
-        _require_json(service.proxy.config)
-        for upstream in service.proxy.upstreams:
-            _require_json(upstream.config)
-
-
-def _require_json(value: Any, depth: int = 1) -> None:
-    kind = type(value)
-    if kind is dict:
-        if depth > DEPTH_MAX:
-            raise MalformedCommand(_TOO_DEEP)
-        for key, item in value.items():
-            if type(key) is not str:
-                raise MalformedCommand(_TOO_DEEP)
-            _require_json(item, depth + 1)
-    elif kind is list:
-        if depth > DEPTH_MAX:
-            raise MalformedCommand(_TOO_DEEP)
-        for item in value:
-            _require_json(item, depth + 1)
-    elif kind not in _JSON_SCALARS:
+    if any(unstorable_fields(service)):
         raise MalformedCommand(_TOO_DEEP)
 
 
-_JSON_SCALARS = frozenset((str, int, float, bool, type(None)))
+def _require_json(value: Any) -> None:
+    if not is_storable(value):
+        raise MalformedCommand(_TOO_DEEP)
+
 
 _FREE_FORM: dict[type, Callable[[Any], None]] = {
     RegisterService: lambda command: _check_service(command.service),

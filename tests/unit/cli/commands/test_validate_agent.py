@@ -101,14 +101,20 @@ def test_locally_readable_certificates_are_validated(tmp_path: Path, capsys: pyt
     assert f"{tmp_path}/empty.pem is empty" in capsys.readouterr().err
 
 
+SIDECAR_PROXY = 'service { name = "a", port = 80, connect { sidecar_service { proxy { %s } } } }'
+DEEP_CONFIG = "config = " + "{ a = " * 33 + "1" + " }" * 33
+
+
 @pytest.mark.parametrize(
     ("definition", "problem"),
     [
         ('service { name = "a", tags = ["x\\x00y"] }', "control character"),
         ('service { name = "a:b", port = 80, connect { sidecar_service {} } }', "':'"),
         (f'service {{ name = "a" }} check {{ name = "{"x" * 300}", ttl = "9s" }}', "longer than 255"),
+        (SIDECAR_PROXY % DEEP_CONFIG, "Proxy.Config of service 'a-sidecar-proxy' is nested deeper than 32 levels"),
+        (SIDECAR_PROXY % f'upstreams = [{{ destination_name = "b", {DEEP_CONFIG} }}]', "Proxy.Upstreams[0].Config"),
     ],
-    ids=["tag", "sidecar", "check"],
+    ids=["tag", "sidecar", "check", "config", "upstream"],
 )
 def test_the_catalogs_rules_are_applied(
     definition: str, problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
