@@ -30,3 +30,15 @@ async def test_an_intention_for_instances_is_shown_where_it_overrides_a_denial(e
     override = "web (web-1) → api (api-1) takes precedence, and allows the calls"
     await page.get_by_role("button", name=override).click()
     await expect(page.get_by_role("dialog")).to_contain_text(override)
+
+
+async def test_a_new_star_in_a_denial_is_refused(empty: Node, page: Page) -> None:
+    exact = "/v1/connect/intentions/exact?source=web&destination=api"
+    await empty.put(exact, {"Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/admin/"}}]})
+    await page.goto("/ui/intentions")
+    await page.get_by_role("button", name="web → api").first.click()
+    await page.get_by_label("Path of permission 1").fill("/admin/*")
+    await expect(page.get_by_text("No observed call would be blocked")).to_be_visible()
+    await page.get_by_role("button", name="Save").click()
+    await expect(page.get_by_text("use the prefix '/admin/'")).to_be_visible()
+    assert (await empty.get(exact))["Permissions"][0]["HTTP"]["PathPrefix"] == "/admin/"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
@@ -16,6 +17,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import print_warnings
 from cli.api.narrowing import NOTHING, Scope, of_intention, of_services, union
+from cli.api.starred_denials import refuse_in_intention
 from cli.api.undo_hint import undoable
 from cli.commands.intentions import confirmation, learn, simulate
 from cli.commands.intentions.conditions import condition_lines
@@ -149,6 +151,8 @@ def create(args: Args) -> None:
     rows = _intentions_to_create(args)
     api = Api.of(args)
     replace = args.boolean("replace")
+    for source, destination, body in rows if args.boolean("file") else ():
+        refuse_in_intention(f"{source} => {destination}", body, partial(_find, api, source, destination))
 
     def state() -> list[object]:
         return [_stored(api, source, destination) for source, destination, _ in rows]

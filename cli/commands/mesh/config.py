@@ -13,6 +13,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import warning_of
 from cli.api.narrowing import ACCESS_KINDS, of_change, of_unknown_change
+from cli.api.starred_denials import refuse_in_entry
 from cli.api.undo_hint import undoable
 from cli.commands.mesh.config_chain import format_chain
 from cli.errors import CliError, UsageError
@@ -74,6 +75,7 @@ def write(args: Args) -> None:
     kind = _field(entry, "kind")
     name = _field(entry, "name")
     api = Api.of(args)
+    refuse_in_entry(api, kind, entry)
     with (
         _confirming(args, api, kind, name),
         _reporting(args, api, kind, name),

@@ -13,6 +13,7 @@ from proxy.authz import check_permission
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_intentions, check_new_entry
 from raftstate.entries.entry_limits import too_costly_to_compile
 from raftstate.entries.kinds.request_tests import REQUEST_TESTS, with_absolute_until
+from raftstate.entries.literal_patterns import warn_of_literal_patterns
 
 _READ_ONLY_FIELDS = ("CreateIndex", "ModifyIndex", "Hash")
 """Clients send these back as they have read them, from Lictor or Consul."""
@@ -36,10 +37,12 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
         for at, permission in () if too_costly_to_compile(entry) else permissions:
             if problem := check_permission(permission):
                 raise BadEntry(kind, name, at, problem)
+        warn_of_literal_patterns(kind, name, entry)
         return kind, name, entry
     if kind not in KINDS:
         return kind, name, entry
     checked = check_new_entry(kind, name, entry)
+    warn_of_literal_patterns(kind, name, checked)
     return kind, name, with_absolute_until(checked, time.time()) if kind == REQUEST_TESTS.name else checked
 
 

@@ -49,16 +49,13 @@ def _by_path(matches: Iterable[_RankedMatch]) -> PathTable:
 
 
 def _ignored_values(route: HttpRouteEntry) -> Problems:
-    """Yield warnings for match values that are ignored or taken literally, as they also are in Consul."""
+    """Yield warnings for match values that are ignored, as they also are in Consul."""
     for number, rule in enumerate(route.rules):
         for position, match in enumerate(rule.matches):
             at = f"Rules[{number}].Matches[{position}]"
             if match.path is not None and not match.path.match and match.path.value not in ("", "/"):
                 text = "is ignored without Match, so every path matches: set Match to prefix, exact or regex"
                 yield f"{at}.Path.Value", text
-            elif match.path is not None and match.path.match != "regex" and match.path.value.endswith("*"):
-                prefix = match.path.value.rstrip("*")
-                yield f"{at}.Path.Value", f"matches * literally, not as a wildcard: use the prefix {prefix!r}"
             for field, conditions in (("Headers", match.headers), ("Query", match.query)):
                 for index, condition in enumerate(conditions):
                     if condition.match == "present" and condition.value:

@@ -22,3 +22,8 @@ INTENTION_NAMES_INSTANCE = Code(
     "the intention {name} does not match the instance {id}, because it has stored that ID as a service's name",
     "replace {id} with {service}:{id} in the intention, and in its file",
 )
+DENIAL_HAS_STAR = Code(
+    "denial-has-star", "name", WARNING,
+    "a denial in the intention {name} lets requests through: {said}",
+    "correct the path in the intention, and in its file",
+)

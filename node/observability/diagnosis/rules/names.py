@@ -1,15 +1,19 @@
-"""The rules for names that differ only in case, and for instances' IDs that are stored as services' names."""
+"""The rules for names and paths that do not mean what they seem to, such as names that differ only in case."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+
+import msgspec
 
 from node.observability.diagnosis.catalog import names as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.rules import complete_rule, rule
 from proxy.authz.other_spellings import allows_all, destination_of, source_of
+from raftstate.entries import literal_patterns
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.rows.intention import DENY
 from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
 from raftstate.state.intentions import describe
 
@@ -45,3 +49,12 @@ def instance_ids(evidence: Evidence) -> Iterator[Finding]:
         for name in dict.fromkeys(filter(None, (source, destination))):
             if services.get(name, name) != name and name not in evidence.services:
                 yield codes.INTENTION_NAMES_INSTANCE(name=describe(row), id=name, service=services[name])
+
+
+@rule
+def starred_denials(evidence: Evidence) -> Iterator[Finding]:
+    """The denials of a path such as ``/admin/*``. Those from a backup or another datacenter had no warning."""
+    for row in evidence.intentions:
+        denials = [item for item in row.permissions if item.action == DENY]
+        if denials and (found := literal_patterns.starred_denials({"Permissions": msgspec.to_builtins(denials)})):
+            yield codes.DENIAL_HAS_STAR(name=describe(row), said=found[0].text)

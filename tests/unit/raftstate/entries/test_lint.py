@@ -114,7 +114,6 @@ MISTAKES: list[tuple[Entry, str]] = [
     (route(rule(), rule(path("/"))), "Rules[1]: can never match"),
     (route(rule(path("/a/b")), rule(path("/a.*", "regex"))), "Rules[0]: can never match: Rules[1] takes"),
     (route(rule(path("/a"), path("/b?c=1"))), "Rules[0].Matches[1]: can never match: the path '/b?c=1' contains"),
-    (route(rule(path("/cart/*"))), "matches * literally, not as a wildcard: use the prefix '/cart/'"),
     (route(rule(path("/public", ""))), "Matches[0].Path.Value: is ignored without Match, so every path matches"),
     (route(rule({"Query": [{"Match": "present", "Name": "v", "Value": "1"}]})), "Query[0].Value: is ignored"),
     (route(rule(path("api/.*", "regex"))), "must match the whole path"),

@@ -16,6 +16,7 @@ from node.api.http.endpoints.history.rendering import THREAD, is_restricted, pol
 from node.api.http.requests.context import Context
 from node.api.http.responses.history import UndoResult
 from node.api.http.writes.entry_limits import require_within_limits
+from node.api.http.writes.literal_patterns import warn_of_restored_patterns
 from node.api.http.writes.protocols import validate_protocols
 from node.api.http.writes.write_permissions import authorize_command
 from node.backend.acl.tokens import caller_token
@@ -95,6 +96,8 @@ class Undo:
         for command in commands:
             await self._apply(command, next(self._request_ids))
             self._has_written = True
+            if isinstance(command, Batch):
+                warn_of_restored_patterns(change.command for change in command.changes)
 
     async def _apply(self, command: Command, request_id: str) -> None:
         ctx = self._ctx

@@ -52,7 +52,7 @@ export async function edit(page, kind, name) {
     const index = mine.index();
     const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
     if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return false;
-    if (!(await send("PUT", `/v1/config?cas=${index}`, entry))) throw new Error("Someone else has changed this entry. See above.");
+    if (!(await send("PUT", `/v1/config?cas=${index}&refuse-stars`, entry))) throw new Error("Someone else has changed this entry. See above.");
     return true;
   }
 
@@ -138,7 +138,7 @@ export async function create(page, query) {
     for (const [label, chosen, written] of [["kind", kind.read(), entry.Kind], ["name", name.read().trim(), entry.Name]]) {
       if (chosen !== written) throw new Error(`The ${label} above is ${chosen}, but the JSON has ${written ?? "none"}. Make them the same.`);
     }
-    if (!(await send("PUT", "/v1/config?cas=0", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
+    if (!(await send("PUT", "/v1/config?cas=0&refuse-stars", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
     go(entryLink(entry.Kind, entry.Name), { replace: true });
   }

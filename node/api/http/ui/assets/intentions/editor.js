@@ -84,8 +84,8 @@ export function edit(given, state, live) {
     const now = isNew ? null : await reviewed();
     if (now && now.ModifyIndex === given.ModifyIndex && !edited()) toast(`${name} is already saved: nothing has changed`);
     else {
-      if (now) await send("PUT", path`/v1/connect/intentions/${given.ID}`, body);
-      else await send("POST", "/v1/connect/intentions", isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
+      if (now) await send("PUT", path`/v1/connect/intentions/${given.ID}?refuse-stars`, body);
+      else await send("POST", "/v1/connect/intentions?refuse-stars", isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
       toast(`${name} ${now ? "saved" : "created"}`);
       if (auditNote()) toast(auditNote(), "warn");
     }
