@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from cli.api.client import API_FLAGS, Api
-from cli.commands.intentions.judged import JUDGED_FIELDS, unjudged
+from cli.api.starred_denials import refuse_in_plan
+from cli.commands.intentions.acceptances import Acceptance, read_acceptances
 from cli.commands.intentions.prediction import (
     OLDER_AGENT,
     REMEMBERED_S,
@@ -15,15 +17,17 @@ from cli.commands.intentions.prediction import (
 )
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import Styled, echo, note, print_json, print_table
-from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
+from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER, acceptance_id
 
 if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
     from node.api.client.results import Effect
     from node.api.desired_state.plan import Change
 
 EXIT_MAY_BLOCK = 2
-_COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
+DEPENDS = "depends"
+ACCEPTED = "accepted"
+_COLOURS = {"cut": "red", "allowed": "green", DEPENDS: "yellow", ACCEPTED: "green"}
 
 commands = Commands()
 
@@ -34,17 +38,18 @@ commands = Commands()
     Flag("mesh-destinations-only", "simulate blocking the connections that leave the mesh", switch=True),
     Flag("prune", "simulate lictor apply -prune, which deletes what is not in the files", switch=True),
     SINCE,
-    Flag("detailed-exitcode", "exit code 2 for any effect that is cut or depends, and 1 for any error", switch=True),
+    Flag("accept", "accept the depends rows in this file: an ID and a reason per line", "FILE", many=True),
+    Flag("detailed-exitcode", "exit code 2 for a cut or an unaccepted depends, and 1 for any error", switch=True),
     Flag("json", "print the effects as JSON", switch=True),
     *API_FLAGS,
     arguments="[FILE…]",
     example="mesh.hcl",
 )
 def simulate(args: Args) -> int:
-    """Show which observed calls a change to the intentions would block or allow.
+    """Show which observed calls a change of intentions or configuration entries would block or allow.
 
-    What cannot be judged has the effect depends, with the reason and a remedy. The files have the same format as for
-    lictor apply. Their entries count too, such as routers and protocols. A note names what is not judged.
+    The files have the same format as for lictor apply. A change that is not known to be harmless, and that cannot be
+    judged, has the effect depends. A note names the policies, roles and keys, which are not judged.
     """
     from cli.commands.intentions.plan_parts import simulate_plan
     from cli.terminal.progress import Progress
@@ -55,12 +60,17 @@ def simulate(args: Args) -> int:
     if not args.positional and not default and not args.boolean("mesh-destinations-only"):
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     period_s = period_of(args)
+    acceptances = read_acceptances(args.texts("accept"))
     api = Api.of(args)
     changes, ignored = _planned_changes(args, api)
+    of_entries = _of_entries(changes)
+    request = {**_entries(args, api, of_entries), "Default": default}
     await_reports(api)
     with Progress("Simulating") as progress:
-        response = simulate_plan(api, changes, period_s, {**_entries(args, changes), "Default": default}, progress)
+        response = simulate_plan(api, changes, period_s, request, progress)
     effects = response.json()
+    if ENTRIES_JUDGED_HEADER not in response.headers:
+        effects += map(_unjudged_by_older_agent, of_entries)
     known_since = response.headers.get(CALLS_SINCE_HEADER)
     if response.is_filtered:
         note(
@@ -75,20 +85,22 @@ def simulate(args: Args) -> int:
         note(f"Note: these parts of the files are not judged: {'; '.join(ignored)}.")
     if period_s > REMEMBERED_S:
         note("Note: calls are remembered for only 7 days.")
+    accepted = _accepted(effects, acceptances)
     if args.boolean("json"):
-        print_json(effects)
+        print_json([{**row, "Accepted": accepted.get(row.get("ID", ""), "")} for row in effects])
     elif effects:
-        _print_effects(effects)
+        _print_effects(effects, accepted)
     elif response.is_filtered:
         echo("The result may be incomplete. None of the calls that the token can read would be affected.")
     else:
         echo("No observed call would be blocked or newly allowed.")
-    may_block = known_since is None or any(row["Effect"] != "allowed" for row in effects)
+    open_rows = [row for row in effects if row["Effect"] != "allowed" and row.get("ID") not in accepted]
+    may_block = known_since is None or bool(open_rows)
     return EXIT_MAY_BLOCK if may_block and args.boolean("detailed-exitcode") else 0
 
 
 def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:
-    """Return what ``lictor apply`` would change of the kinds that decide about calls, and what is not judged."""
+    """Return what ``lictor apply`` would change of intentions and entries, and the names of the other objects."""
     import dataclasses
 
     from cli.commands.apply.command import read_desired_state
@@ -96,48 +108,76 @@ def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:
     from cli.commands.apply.spellings import replaced_spellings
     from cli.commands.apply.state import current_rows
     from node.api.desired_state.rows import INTENTION
-    from raftstate.entries import INTENTIONS, stored_kinds
+    from raftstate.entries import stored_kinds
 
     prune = args.boolean("prune")
     files = read_desired_state(args.positional, api, prune=prune)
-    judged_kinds = {INTENTION, INTENTIONS, *JUDGED_FIELDS}
-    if args.positional and not files.kinds & judged_kinds:
-        raise UsageError(f"{', '.join(args.positional)} has no intentions, and no entry that a prediction covers")
     kinds = files.kinds & {INTENTION, *stored_kinds()}
+    if args.positional and not kinds:
+        raise UsageError(f"{', '.join(args.positional)} has no intentions, and no configuration entry")
     desired = dataclasses.replace(files, rows=[row for row in files.rows if row.kind in kinds], kinds=kinds)
     stored = current_rows(api, desired, prune=prune)
     changes = plan_with_entry_jwts(api, desired, stored, prune=prune)
     changes += replaced_spellings(api, desired, stored, list(changes))
-    of_entries = (change for change in changes if change.row.kind not in (INTENTION, INTENTIONS))
-    ignored = unjudged(of_entries, (row for row in files.rows if row.kind not in kinds))
-    return [change for change in changes if change.row.kind in judged_kinds], ignored
+    refuse_in_plan(changes)
+    others: dict[str, list[str]] = {}
+    for row in files.rows:
+        if row.kind not in kinds:
+            others.setdefault(row.kind, []).append(row.name)
+    return changes, [f"{kind} {name_list(names)}" for kind, names in others.items()]
 
 
-def _entries(args: Args, changes: list[Change]) -> dict[str, Any]:
+def _of_entries(changes: list[Change]) -> list[Change]:
+    from raftstate.entries import stored_kinds
+
+    return [change for change in changes if change.row.kind in stored_kinds()]
+
+
+def _entries(args: Args, api: Api, changes: list[Change]) -> dict[str, Any]:
     """Return the fields of the request for configuration entries."""
-    from node.api.desired_state.rows import INTENTION
-    from raftstate.entries import INTENTIONS
-
-    of_entries = [change for change in changes if change.row.kind not in (INTENTION, INTENTIONS)]
-    written = [{"Kind": row.kind, "Name": row.name, **row.fields} for item in of_entries if (row := item.after)]
-    deleted = [{"Kind": item.row.kind, "Name": item.row.name} for item in of_entries if item.after is None]
+    written = [{"Kind": row.kind, "Name": row.name, **row.fields} for item in changes if (row := item.after)]
+    deleted = [{"Kind": item.row.kind, "Name": item.row.name} for item in changes if item.after is None]
     if args.boolean("mesh-destinations-only"):
-        written.append({"Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
+        mesh = next((entry for entry in (*written, *deleted) if entry["Kind"] == "mesh"), None)
+        mesh = mesh or api.config.entry("mesh", "mesh").find() or {}
+        written.append({**mesh, "Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
     return {name: rows for name, rows in (("ConfigEntries", written), ("DeleteConfigEntries", deleted)) if rows}
 
 
-def _print_effects(effects: list[Effect]) -> None:
-    location: tuple[Literal["Datacenter"], ...] = (
-        ("Datacenter",) if any(row.get("Datacenter") for row in effects) else ()
-    )
-    print_table(
-        ("Effect", *location, "Source", "Destination", "Request", "Last call", "Reason"),
-        [
+def _unjudged_by_older_agent(change: Change) -> Effect:
+    """Release 0.14.0 passes the fields that it does not judge, and does not say which those are."""
+    reason = f"{change.row.kind} {change.row.name} changes, and the agent is too old to judge all fields: upgrade it"
+    sides = [side and side.public_fields() for side in (change.before, change.after)]
+    return {
+        "Source": "*", "Destination": "*", "Effect": DEPENDS, "Method": "", "Path": "", "Calls": 0, "LastCall": "",
+        "Reason": reason, "Datacenter": "", "Unchecked": False, "Audited": False, "Unrecorded": False,
+        "ID": acceptance_id(reason, "*", sides),
+    }  # fmt: skip
+
+
+def _accepted(effects: list[Effect], acceptances: Mapping[str, Acceptance]) -> dict[str, str]:
+    """Return the team's reasons by the IDs of the rows that they cover, and note the other lines."""
+    ids = {row.get("ID") for row in effects if row["Effect"] == DEPENDS}
+    for id, acceptance in acceptances.items():
+        if id not in ids:
+            note(f"Note: {acceptance.place}: no row has the ID {id}, so the line has no effect.")
+    return {id: acceptance.reason for id, acceptance in acceptances.items() if id in ids}
+
+
+def _print_effects(effects: list[Effect], accepted: Mapping[str, str]) -> None:
+    optional: tuple[Literal["ID", "Datacenter"], ...] = ("ID", "Datacenter")
+    columns = [key for key in optional if any(row.get(key) for row in effects)]
+    rows = []
+    for row in effects:
+        why = accepted.get(row.get("ID", ""))
+        effect = ACCEPTED if why else row["Effect"]
+        request = f"{row['Method']} {row['Path']}".strip() or "all"
+        rows.append(
             (
-                Styled(row["Effect"], _COLOURS[row["Effect"]]), *(row[key] for key in location),
-                row["Source"], row["Destination"],
-                f"{row['Method']} {row['Path']}".strip() or "all", row["LastCall"] or "-", row["Reason"],
+                Styled(effect, _COLOURS[effect]), *(row.get(key) or "-" for key in columns),
+                row["Source"], row["Destination"], request, row["LastCall"] or "-", why or row["Reason"],
             )
-            for row in effects
-        ],
-    )  # fmt: skip
+        )  # fmt: skip
+    print_table(("Effect", *columns, "Source", "Destination", "Request", "Last call", "Reason"), rows)
+    if any(row.get("ID") and row.get("ID") not in accepted for row in effects):
+        note("To accept a row, write its ID and your reason on a line of a file, and pass that file with -accept.")

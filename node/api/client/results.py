@@ -631,6 +631,7 @@ class Effect(TypedDict):
     Unchecked: NotRequired[bool]
     Audited: NotRequired[bool]
     Unrecorded: NotRequired[bool]
+    ID: NotRequired[str]
 
 
 class EffectiveSetting(TypedDict):

@@ -20,6 +20,8 @@ from raftstate.entries.destination import stored_destination
 from raftstate.entries.kinds.mesh import MESH, is_mesh_only
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.transparent import (
     BLOCK_REASONS,
     MESH_ONLY,
@@ -189,6 +191,13 @@ def _service_names(row: Row) -> Iterator[str]:
     yield from (f"{stem}-{number}" for number in range(2, 1 << 16))
 
 
+def _originates_tls(entries: Entries, gateways: Iterable[str], service: str) -> bool:
+    links = (item for name in gateways for item in entries[TERMINATING_GATEWAY.name, name]["Services"])
+    return any(
+        item.get("SNI") or item.get("CAFile") for item in links if item["Name"].lower() in (service.lower(), ALL)
+    )
+
+
 def egress_effects(
     rows: Iterable[Row],
     before: Entries,
@@ -223,6 +232,9 @@ def egress_effects(
         elif row["Source"] in narrow:
             effect = DEPENDS
             reason = f"it is blocked unless the sidecar's ACL token has service:read on {service}"
+        elif declared_protocol(after, service) in HTTP_PROTOCOLS or _originates_tls(after, gateways, service):
+            effect = DEPENDS
+            reason = f"it becomes a call to {service}, which fails if the caller uses TLS itself, or no HTTP"
         elif decision.permissions:
             effect = DEPENDS
             reason = f"it becomes a call to {service}, whose permissions apply to each request"

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from node.observability.traffic.decisions import Decisions, Entries, Rules
 from node.observability.traffic.egress import CHAIN_KINDS
+from node.observability.traffic.findings import ChangedEntries
 from node.observability.traffic.gateway_changes import GatewayChange, changed_gateways
 from node.observability.traffic.request_rules import ALLOW_ALL, Rule, is_by_path, keeps_allowing, may_allow, reduced
 from node.observability.traffic.rerouting import Arrival, new_arrivals, plan_of
 from node.observability.traffic.simulate import Evidence
 from raftstate.entries.compiler import plain_plan
 from raftstate.entries.destination import stored_destination
+from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
@@ -30,7 +32,15 @@ from raftstate.model.values.name_case import name_key
 
 JWT_PROVIDER = "jwt-provider"
 _HTTP2 = ("http2", "grpc")
-_TOKEN_CHECKS = ("JSONWebKeySet", "Issuer", "Locations")
+_SHARED_KINDS = ("mesh", "proxy-defaults", JWT_PROVIDER)
+
+
+class Doubt(NamedTuple):
+    """Why a request may be denied."""
+
+    reason: str
+    lacks_evidence: bool = False
+    """Whether that is because the token cannot read something."""
 
 
 class EntryChange:
@@ -41,12 +51,9 @@ class EntryChange:
         self._after = after
         self._datacenter = datacenter
         keys = () if before is after else {*before, *after}
-        self._changed = {key for key in keys if before.get(key) != after.get(key)}
-        self.providers = {
-            name
-            for kind, name in self._changed
-            if kind == JWT_PROVIDER and _may_reject_more(before.get((kind, name)), after.get((kind, name)))
-        }
+        self.entries = ChangedEntries(before, after)
+        self._changed = self.entries.keys
+        self.providers = {key[1] for key in self._changed if key[0] == JWT_PROVIDER and self.entries.differences(key)}
         old, new = (
             normalization_of(side.get(("mesh", "mesh"))) or RequestNormalization() for side in (before, after)
         )
@@ -57,8 +64,11 @@ class EntryChange:
         """The services that `compare_plans` must be called for."""
         self.plans: dict[str, list[tuple[Plan, Plan | str]]] = {}
         """By the key of a service: the changed plans that route to it, each with its successor or an error."""
+        self.changed_plans: list[tuple[Plan, Plan]] = []
         self.new_targets: set[str] = set()
-        self.gateways = changed_gateways(self._changed, before, after)
+        self.all_gateways = changed_gateways(self._changed, before, after)
+        self.gateways = {name: change for name, change in self.all_gateways.items() if change.matters}
+        """Those that forward differently."""
         self.old_plan = cache(partial(self._usable_plan, before))
         self.new_plan = cache(partial(self._usable_plan, after))
         self._old_links, self._new_links = (_links(side) if self._changed else set() for side in (before, after))
@@ -103,7 +113,22 @@ class EntryChange:
             old = plain_plan(service, self._datacenter, "")
         for key in {name_key(item.service) for item in old.targets.values() if not peer_of(item.cluster)}:
             self.plans.setdefault(key, []).append((old, new))
-        self.new_targets.update(() if isinstance(new, str) else (item.service for item in new.targets.values()))
+        if not isinstance(new, str):
+            self.changed_plans.append((old, new))
+            self.new_targets.update(item.service for item in new.targets.values())
+
+    def digests_for(self, source: str, service: str) -> list[str]:
+        """Return the changes of the entries that may concern a pair, for the IDs of its rows."""
+        plans = (plan for sides in self.plans.get(name_key(service), ()) for plan in sides if isinstance(plan, Plan))
+        names = {service}
+        for plan in plans:
+            names.update((plan.service, *(target.service for target in plan.targets.values())))
+        keys = {
+            key for key in self._changed if key[1] in names or key[0] in (*_SHARED_KINDS, TERMINATING_GATEWAY.name)
+        }
+        if gateway := self.gateway_of(source):
+            keys.update(key for side in gateway.origins for item in side for key in (item.gateway, item.route))
+        return self.entries.digests(self.entries.among(keys))
 
     def _plan(self, service: str, entries: Entries) -> Plan | str:
         try:
@@ -136,17 +161,6 @@ def _hosts(defaults: Mapping[str, Any] | None) -> set[tuple[str, int]]:
     return {(host.lower().rstrip("."), destination.port) for host in destination.addresses} if destination else set()
 
 
-def _may_reject_more(old: Mapping[str, Any] | None, new: Mapping[str, Any] | None) -> bool:
-    """Whether a JWT provider may reject a token that it accepted. One that the token cannot read is None."""
-    if old is None or new is None or any(old.get(field) != new.get(field) for field in _TOKEN_CHECKS):
-        return True
-    old_audiences, new_audiences = (set(side.get("Audiences") or ()) for side in (old, new))
-    if new_audiences and not (old_audiences and old_audiences <= new_audiences):
-        return True
-    old_skew, new_skew = (side.get("ClockSkewSeconds") or 0 for side in (old, new))
-    return old_skew != new_skew and not 0 < old_skew < new_skew
-
-
 class EntryDoubts:
     """Each reason includes its remedy. ``sees``: whether the token can read a service and its intentions."""
 
@@ -160,11 +174,21 @@ class EntryDoubts:
         self._sees = sees
         self._decisions = Decisions(before, after, evidence.instances)
 
+    def subject(self, source: str, service: str) -> object:
+        """Return what the IDs of a pair's rows depend on, besides their reasons."""
+        targets = sorted({service, *(self._change.new_targets if name_key(service) in self._change.plans else ())})
+        rules = [sorted({repr(new.rule) for _, new in self._decisions.between(source, name)}) for name in targets]
+        return self._change.digests_for(source, service), source, rules
+
     def sources_of(self, service: str) -> Iterable[str]:
         """Return a caller for each way in which the change may treat the callers of a service."""
         services = (service, *(self._change.new_targets if name_key(service) in self._change.plans else ()))
         sources = {source for name in services for source in self._decisions.sources_of(name)}
         return sorted({*sources, *self._change.gateways})
+
+    def may_call(self, source: str, service: str) -> bool:
+        """Whether some calls of a pair may pass now."""
+        return bool(self._passed(source, service, "", ""))
 
     def of_pair(self, source: str, service: str, spoken: str = "") -> Iterator[str]:
         """Yield why a pair's requests may be evaluated differently. ``spoken``: the protocol of its calls."""
@@ -195,22 +219,25 @@ class EntryDoubts:
         for name in sorted(used & self._change.providers):
             yield f"{JWT_PROVIDER} {name} changes, and tokens are not recorded"
 
-    def of_request(self, source: str, service: str, method: str = "", path: str = "") -> Iterator[str]:
+    def of_request(self, source: str, service: str, method: str = "", path: str = "") -> Iterator[Doubt]:
         """Yield why a request may be denied where it would arrive. Method and path are empty if they are unknown."""
         for old, new in self._change.plans.get(name_key(service), ()):
             if isinstance(new, str):
-                yield f"the routes of {old.service} are unknown ({new}): correct that, or use a token that reads all"
+                reason = (
+                    f"the routes of {old.service} are unknown ({new}): correct that, or use a token that reads all"
+                )
+                yield Doubt(reason, lacks_evidence=True)
                 continue
             for arrival, is_intact in new_arrivals(old, new, service, method, path):
                 if remedy := self._remedy(source, service, (method, path), arrival, is_intact):
-                    yield _rerouted(old.service, path, arrival, remedy)
+                    yield self._rerouted(old.service, path, arrival, remedy)
         if gateway := self._change.gateway_of(source):
             plans = self._change.old_plan, self._change.new_plan
             for found, is_intact in gateway.new_arrivals(*plans, service, method, path):
                 if found is None and self._passed(source, service, method, path):
-                    yield f"{source} may no longer have a route for it: keep its listener, hostname and match"
+                    yield Doubt(f"{source} may no longer have a route for it: keep its listener, hostname and match")
                 elif found and (remedy := self._remedy(source, service, (method, path), found, is_intact)):
-                    yield _rerouted(source, path, found, remedy)
+                    yield self._rerouted(source, path, found, remedy)
 
     def _passed(self, source: str, service: str, method: str, path: str) -> list[Rule]:
         """Return the rules that a request may have passed; none if it is denied already."""
@@ -229,6 +256,8 @@ class EntryDoubts:
             return "check the peer's intentions, which are not known here"
         if not self._sees(target):
             return "use a token that can read that service and its intentions"
+        if not is_intact and external_authz_among(self._after.entries, target):
+            return "check that its authorization server allows it"
         sides = [new for _, new in self._decisions.between(source, target)]
         if arrival.cluster and any(side.decision.intention is None for side in sides):
             return f"allow it to call {target} with an intention, because the default may differ there"
@@ -250,8 +279,8 @@ class EntryDoubts:
         is_audit_mode = not self._evidence.ignores_audit and rules.mode_of(service) == AUDIT
         return is_audit_mode and not Identity.named(source).peer
 
-
-def _rerouted(router: str, path: str, arrival: Arrival, remedy: str) -> str:
-    target = describe_service(arrival.service, arrival.cluster)
-    place = f"{target} as {arrival.path}" if arrival.path not in ("", path) else target
-    return f"the new routes of {router} may send it to {place}, which may deny it: {remedy}"
+    def _rerouted(self, router: str, path: str, arrival: Arrival, remedy: str) -> Doubt:
+        target = describe_service(arrival.service, arrival.cluster)
+        place = f"{target} as {arrival.path}" if arrival.path not in ("", path) else target
+        reason = f"the new routes of {router} may send it to {place}, which may deny it: {remedy}"
+        return Doubt(reason, lacks_evidence=not (peer_of(arrival.cluster) or self._sees(arrival.service)))

@@ -20,7 +20,7 @@ from node.observability.traffic.egress import CHAIN_KINDS
 from node.observability.traffic.path_sets import Overlap
 from node.observability.traffic.rerouting import Arrival, arrivals, is_at, matched, origins, rewritten, routes_of
 from proxy.matching.hostnames import Hostnames
-from raftstate.entries.gateway_routes import AttachedRoutes, common_hosts, covers, listing_of
+from raftstate.entries.gateway_routes import ROUTES, AttachedRoutes, common_hosts, covers, listing_of
 from raftstate.entries.gateway_rules import compiled_rule, ingress_route
 from raftstate.entries.ingress import INGRESS, default_host, is_tcp_listener, wildcard_ports
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
@@ -46,6 +46,33 @@ class _Place(NamedTuple):
     """The most specific one of the listeners' hostnames that they match."""
 
 
+class Origin(NamedTuple):
+    """Where the entries define a forwarding."""
+
+    gateway: tuple[str, str]
+    listener: int
+    route: tuple[str, str]
+    """The gateway again, if it is an ``ingress-gateway``."""
+    rule: int
+    """The position in ``Rules``, or in the ``Services`` of an ingress gateway's listener."""
+    service: str = ""
+    """Empty if the gateway responds itself."""
+    redirects: bool = False
+
+
+class Succession(NamedTuple):
+    """A forwarding, and one that may take its requests after the change."""
+
+    old: Origin
+    new: Origin
+    matches: tuple[Match, ...]
+    """What these requests satisfy; empty if they were forwarded with another path."""
+    gains_requests: bool = False
+    """Whether the new service gets a larger share of them."""
+    is_edited: bool = False
+    """Whether they are forwarded with another path or other headers."""
+
+
 class _Forwarding(NamedTuple):
     """One match of a gateway's rule with one of its services, for one place and hostname."""
 
@@ -54,7 +81,7 @@ class _Forwarding(NamedTuple):
     rank: tuple[int, ...]
     """Among those that match a request, the lowest takes it."""
     service: str
-    """Empty if the rule has none, so that the gateway responds with an error."""
+    """Empty if the gateway responds itself, with an error or a redirect."""
     weight: float
     route: Route
     """The match, and the rewrite of a prefix."""
@@ -62,6 +89,12 @@ class _Forwarding(NamedTuple):
     """Whether the path is rewritten in another way, which is not traced."""
     edits: str
     """All else that permissions may see. Only for comparisons."""
+    origin: Origin
+
+    @property
+    def key(self) -> str:
+        """What it does. That stays the same if its rule only moves in the entries."""
+        return repr(self[:-1])
 
     @property
     def selector(self) -> tuple[_Place, str, Match]:
@@ -69,7 +102,7 @@ class _Forwarding(NamedTuple):
         return self.place, self.host, self.route.match
 
 
-_Rule = tuple[_Place, Iterable[str], GatewayRule]
+_Rule = tuple[_Place, Iterable[str], GatewayRule, Origin]
 """A rule with its hostnames."""
 
 
@@ -94,10 +127,9 @@ def _wildcard_gateways(keys: Iterable[tuple[str, str]], before: Entries, after: 
 
 
 def changed_gateways(keys: Collection[tuple[str, str]], before: Entries, after: Entries) -> dict[str, GatewayChange]:
-    """Return the gateways that forward differently, by name. ``keys``: the entries that change."""
+    """Return the gateways that may forward differently, by name. ``keys``: the entries that change."""
     names = gateways_of(keys, before, after) | _wildcard_gateways(keys, before, after)
-    changes = {name: GatewayChange(name, before, after) for name in names}
-    return {name: change for name, change in changes.items() if change.matters}
+    return {name: GatewayChange(name, before, after) for name in names}
 
 
 class GatewayChange:
@@ -108,7 +140,7 @@ class GatewayChange:
         places = {_place_of(listener) for side in sides for listener in _listeners(gateway, side)}
         self._named = {name for side in sides for kind, name in side if kind in (*CHAIN_KINDS, "service-defaults")}
         self._old, self._new = (
-            {repr(item): item for item in _forwardings(_rules(gateway, side, places, self._named))} for side in sides
+            {item.key: item for item in _forwardings(_rules(gateway, side, places, self._named))} for side in sides
         )
         self._added = [item for key, item in self._new.items() if key not in self._old]
         self._old_ranks = {item.selector: item.rank for item in sorted(self._old.values(), key=_rank, reverse=True)}
@@ -126,11 +158,35 @@ class GatewayChange:
                 takers, is_certain = self._takers(old, candidates, method, sent)
                 if not is_certain or not all(item.service for item in takers):
                     yield None, False
-                for new in (item for item in takers if item.service and item != old):
+                for new in (item for item in takers if item.service and item.key != old.key):
                     is_same = (new.edits, new.route.prefix_rewrite) == (old.edits, old.route.prefix_rewrite)
                     is_same &= new.route == old.route or not (new.route.prefix_rewrite or new.replaces_path)
                     for arrival in arrivals(new_plan(new.service), method, _forwarded(new, sent)):
                         yield arrival, is_same and (arrival.path, arrival.edits) == (recorded.path, recorded.edits)
+
+    @property
+    def origins(self) -> tuple[list[Origin], list[Origin]]:
+        """Those of the old forwardings, and of the new ones."""
+        return [item.origin for item in self._old.values()], [item.origin for item in self._new.values()]
+
+    def lost_redirects(self) -> list[Origin]:
+        """Return the redirects that are removed, or that match other requests."""
+        return [old.origin for key, old in self._old.items() if old.origin.redirects and key not in self._new]
+
+    def successions(self) -> Iterator[Succession]:
+        """Pair each old forwarding with the new ones that may take its requests."""
+        for key, old in self._old.items():
+            if key in self._new and (old.service or old.origin.redirects):
+                yield Succession(old.origin, self._new[key].origin, _recorded_matches(old, old))
+        weights: Counter[object] = Counter()
+        for item in self._old.values():
+            weights[item.selector, item.rank, item.service] += round(item.weight * 1e6)
+        for old, is_kept in self._affected:
+            for new in self._takers(old, [old, *self._added] if is_kept else self._new.values(), "", "")[0]:
+                gains = round(new.weight * 1e6) > weights[old.selector, old.rank, new.service]
+                if new.service and new.key != old.key and (gains or new.service == old.service):
+                    is_edited = (new.edits, new.route.prefix_rewrite) != (old.edits, old.route.prefix_rewrite)
+                    yield Succession(old.origin, new.origin, _recorded_matches(old, new), gains, is_edited)
 
     @cached_property
     def _affected(self) -> list[tuple[_Forwarding, bool]]:
@@ -171,6 +227,10 @@ class GatewayChange:
         return [new for new in possible if best is None or new.rank <= best], bool(certain)
 
 
+def _recorded_matches(old: _Forwarding, new: _Forwarding) -> tuple[Match, ...]:
+    return () if old.replaces_path or old.route.prefix_rewrite else (old.route.match, new.route.match)
+
+
 def _sent(old: _Forwarding, plan: Plan, service: str, method: str, path: str) -> Iterator[tuple[str, Arrival]]:
     """Yield the paths that a client may have sent this way, each with its arrival."""
     if not any(name_key(item.service) == name_key(service) for item in plan.targets.values()):
@@ -188,14 +248,14 @@ def _forwarded(forwarding: _Forwarding, path: str) -> str:
 
 def _forwardings(rules: Iterable[_Rule]) -> Iterator[_Forwarding]:
     ties: Counter[object] = Counter()
-    for place, hosts, rule in rules:
-        backends = [item for item in rule.backends or [Backend("")] if not (rule.action.redirect or item.redirect)]
+    for place, hosts, rule, origin in rules:
+        backends = rule.backends or [Backend("")]
         for host, match in ((host.lower(), match) for host in hosts for match in rule.matches):
             tie = place, host, match.path_exact, match.path_prefix, precedence(match)
             rank = ("*" in host, -len(host), *precedence(match), ties[tie])
             ties[tie] += 1
             narrowed = place.hostname if place.hostname and covers(host, place.hostname) else host
-            yield from (_forwarding(place, narrowed, rank, match, rule, backend) for backend in backends)
+            yield from (_forwarding(place, narrowed, rank, match, rule, backend, origin) for backend in backends)
 
 
 def _listeners(gateway: str, entries: Entries) -> Iterable[Listener]:
@@ -213,18 +273,25 @@ def _rules(gateway: str, entries: Entries, places: set[_Place], named: set[str])
         yield from _ingress_rules(gateway, entries, named)
         return
     attached = AttachedRoutes(gateway, listing_of(entries))
-    listeners = {_place_of(listener): listener for listener in _listeners(gateway, entries)}
+    listeners = {_place_of(item): (number, item) for number, item in enumerate(_listeners(gateway, entries))}
     for port in sorted({place.port for place in listeners}):
         own = Hostnames(place.hostname for place in listeners if place.port == port)
         known = Hostnames(place.hostname for place in places if place.port == port)
         for hostname in sorted(known.all):
             if (selected := own.match(hostname)) is None:
                 continue
-            listener = listeners[_Place(port, selected)]
-            for _, route in attached.for_listener(listener):
+            position, listener = listeners[_Place(port, selected)]
+            for name, route in attached.for_listener(listener):
+                key = ROUTES[listener.protocol].name, name
                 hosts = common_hosts(listener.hostname, getattr(route, "hostnames", ()))
                 hosts = [host for host in hosts if covers(host, hostname) or known.match(host.lower()) == hostname]
-                yield from ((_Place(port, hostname), hosts, rule) for rule in _compiled_rules(route))
+                for number, rule in enumerate(_compiled_rules(route)):
+                    yield (
+                        _Place(port, hostname),
+                        hosts,
+                        rule,
+                        Origin((API_GATEWAY.name, gateway), position, key, number),
+                    )
 
 
 def _compiled_rules(route: HttpRouteEntry | TcpRouteEntry) -> Iterable[GatewayRule]:
@@ -234,23 +301,27 @@ def _compiled_rules(route: HttpRouteEntry | TcpRouteEntry) -> Iterable[GatewayRu
 
 
 def _ingress_rules(gateway: str, entries: Entries, named: set[str]) -> Iterator[_Rule]:
-    for listener in msgspec.convert(entries.get((INGRESS, gateway), {}), IngressEntry).listeners:
-        for item in listener.services:
+    key = INGRESS, gateway
+    for position, listener in enumerate(msgspec.convert(entries.get(key, {}), IngressEntry).listeners):
+        for number, item in enumerate(listener.services):
             names = [item.name]
             if item.name == ALL:
                 others = sorted({ALL, *named} - {other.name for other in listener.services if other is not item})
                 names = [name for name in others if declared_protocol(entries, name) == listener.protocol.lower()]
             for compiled in (ingress_route(replace(item, name=name)) for name in names):
-                yield _Place(listener.port), ["*"] if is_tcp_listener(listener) else compiled.hosts, compiled.rules[0]
+                hosts = ["*"] if is_tcp_listener(listener) else compiled.hosts
+                yield _Place(listener.port), hosts, compiled.rules[0], Origin(key, position, key, number)
 
 
 def _forwarding(
-    place: _Place, host: str, rank: tuple[int, ...], match: Match, rule: GatewayRule, backend: Backend
+    place: _Place, host: str, rank: tuple[int, ...], match: Match, rule: GatewayRule, backend: Backend, origin: Origin
 ) -> _Forwarding:
-    service, service_port = split_port_reference(backend.service)
+    redirects = bool(rule.action.redirect or backend.redirect)
+    service, service_port = ("", "") if redirects else split_port_reference(backend.service)
+    origin = origin._replace(service=service, redirects=redirects)
     filters = [item or RouteFilters() for item in (rule.filters, backend.filters)]
     paths = [path for item in filters for path in (item.path_rewrite, item.prefix_rewrite) if path]
     headers = [(item.host_rewrite, item.repeated_request_headers) for item in filters]
     edits = repr((service_port, paths, headers, rule.action.request_headers, backend.request_headers))
     route = Route(match, "", prefix_rewrite=rule.action.prefix_rewrite)
-    return _Forwarding(place, host, rank, service, backend.weight, route, bool(paths), edits)
+    return _Forwarding(place, host, rank, service, backend.weight, route, bool(paths), edits, origin)

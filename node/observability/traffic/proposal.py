@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any
 
 from node.observability.traffic.decisions import Entries, Rules
 from node.observability.traffic.egress import EGRESS_KINDS
+from node.observability.traffic.findings import ChangedEntries
 from node.observability.traffic.simulate import Evidence, Gap, Prediction
 from raftstate.entries.kinds.mesh import is_mesh_only
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.model.values.name_case import name_key
+from raftstate.model.values.predictions import acceptance_id
 from raftstate.state.intention_tables import intention_key
 
 
@@ -51,6 +54,13 @@ class Proposal:
         before = Rules(_applying_to(services, self.before), default_before, self.entries_before)
         after = Rules(_applying_to(services, self.after), default_after, self.entries_after)
         return before, after
+
+    @cached_property
+    def subject(self) -> str:
+        """A digest of the whole change, for the ID of a row that no single object causes."""
+        entries = ChangedEntries(self.entries_before, self.entries_after)
+        old, new = ({repr(_content(row)) for row in rows} for rows in (self.before, self.after))
+        return acceptance_id("", "", (sorted(old - new), sorted(new - old), entries.digests(sorted(entries.keys))))
 
     def distinct_services(self) -> set[str]:
         """Return the services that any rule names, and ``*``, which stands for all others."""

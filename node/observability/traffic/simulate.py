@@ -31,6 +31,7 @@ from raftstate.model.proxy.normalization import RequestNormalization
 from raftstate.model.proxy.path_patterns import allowing_regex, is_pattern
 from raftstate.model.rows.intention import AUDIT, DENY, ENFORCE, MODE_KEY, WILDCARD, Intention
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.predictions import acceptance_id
 from raftstate.model.wire import Wire
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.intentions import describe
@@ -59,6 +60,13 @@ class Effect(Wire, frozen=True):
     """Whether the destination is in audit mode, so that the calls pass until that ends."""
     unrecorded: bool = False
     """Whether the effect is unknown because the destination does not record paths."""
+    id: str = ""
+    """What a team accepts a ``depends`` by. A row that stands for missing evidence has none."""
+
+
+def with_id(effect: Effect, subject: object) -> Effect:
+    """Return a row that can be accepted. ``subject``: the changed objects, before and after."""
+    return replace(effect, id=acceptance_id(effect.reason, effect.destination, subject))
 
 
 def unchecked_effect(datacenter: str, error: str) -> Effect:
@@ -86,6 +94,13 @@ class Gap(NamedTuple):
     """Whether the calls that audit mode has allowed may be among them."""
     hides_rules: bool = False
     """Whether the service's current intentions are unknown too."""
+    is_acceptable: bool = False
+    """Whether Lictor never sees these calls. Otherwise the evidence is missing, and no team can accept that."""
+
+    def effect(self, subject: object) -> Effect:
+        """Return its row. ``subject``: see `with_id`."""
+        effect = Effect(WILDCARD, self.service, DEPENDS, "", "", 0, "", self.reason)
+        return with_id(effect, subject) if self.is_acceptable else effect
 
 
 class Evidence(NamedTuple):
@@ -161,12 +176,23 @@ class Prediction:
         return [effect for pair in pairs for effect in self._of_pair(pair)]
 
     def doubts(self, gaps: Iterable[Gap]) -> list[Effect]:
-        """Return one row for each service that may lose calls which are not known."""
-        doubts: dict[str, Effect] = {}
+        """Return a row for each service that may lose calls which are not known; two if only one is acceptable."""
+        doubts: dict[tuple[str, bool], Effect] = {}
         for gap in gaps:
-            if gap.service not in doubts and self.narrows(gap):
-                doubts[gap.service] = Effect(WILDCARD, gap.service, DEPENDS, "", "", 0, "", gap.reason)
+            if (gap.service, gap.is_acceptable) not in doubts and self.narrows(gap):
+                subject = self._subject(self._decisions.sources_of(gap.service), gap.service)
+                doubts[gap.service, gap.is_acceptable] = gap.effect(subject)
         return list(doubts.values())
+
+    def _subject(self, sources: Iterable[str], service: str) -> list[str]:
+        """Return the rules of some callers that change, or that begin to be enforced."""
+        changes = (
+            repr((source, old.rule, new.rule))
+            for source in sources
+            if self.affects(source, service)
+            for old, new in self._between(source, service)
+        )
+        return sorted(set(changes))
 
     def narrows(self, gap: Gap) -> bool:
         """Whether the change may block any call that a gap hides."""
@@ -208,6 +234,7 @@ class Prediction:
         requests = self._requests(pair) if _is_by_request(sides) else []
         if _is_by_request(sides) and pair["Requests"] and not requests:
             was_admitted = False  # its connections were idle
+        subject: list[str] = []
         for request in requests or [_Request("", "", pair["LastCall"])]:
             effect, reason = self._of_request(pair, sides, request)
             if effect == BLOCKED and is_audited:
@@ -216,6 +243,9 @@ class Prediction:
             if (is_narrower and was_admitted) or (effect == ALLOWED and was_denied):
                 last = request.last_seen
                 row = Effect(source, service, effect, request.method, request.path, pair["Calls"], last, reason)
+                if effect == DEPENDS and service not in self._evidence.hidden_paths:
+                    subject = subject or self._subject([source], service)
+                    row = with_id(row, subject)
                 yield replace(row, audited=is_audited, unrecorded=reason == _UNRECORDED)
 
     def _requests(self, pair: Pair) -> list[_Request]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -17,7 +17,7 @@ from node.api.http.reads.call_evidence import (
     gaps_of,
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
-from node.api.http.reads.entry_effects import entry_change, entry_effects, hidden_gateway_effects
+from node.api.http.reads.entry_effects import ComparedEntries, compare_entries, entry_effects, hidden_entry_effects
 from node.api.http.reads.lists import list_response
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
@@ -31,16 +31,26 @@ from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvide
 from node.backend.selection.gateways import entries_of
 from node.config.input.config_entries import stored_entry
 from node.observability.traffic.egress import egress_effects, narrow_callers
-from node.observability.traffic.entry_changes import EntryChange
 from node.observability.traffic.ledger import KEEP_S
 from node.observability.traffic.merge import seen_pair, time_text, with_remembered_egress
 from node.observability.traffic.proposal import Proposal
-from node.observability.traffic.simulate import DEPENDS, Effect, Evidence, Prediction, changed, unchecked_effect
+from node.observability.traffic.simulate import (
+    DEPENDS,
+    Effect,
+    Evidence,
+    Prediction,
+    changed,
+    unchecked_effect,
+    with_id,
+)
 from node.observability.traffic.wildcard_calls import WildcardChange
+from node.tasks import VALIDATION
 from proxy.authz import compile_policy
+from raftstate.entries import INTENTIONS, KINDS
+from raftstate.entries.kinds import unknown_kind
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import ALLOW, DENY, WILDCARD, Intention
-from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
 from raftstate.model.wire import Wire
 
 OUTSIDE = "(outside the mesh)"
@@ -65,7 +75,7 @@ class SimulateBody(Wire, frozen=True):
     default: str = ""
     """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
     config_entries: tuple[dict[str, Any], ...] = ()
-    """Entries to create or replace. They may end audit mode, reroute calls, or affect those that leave the mesh."""
+    """Entries to create or replace. A changed field is ``depends`` unless it is harmless or judged."""
     delete_config_entries: tuple[EntryName, ...] = ()
     resolve: bool = False
     """Predict a write to ``connect/intentions``, and not a batch: a name may be an instance's ID, and an omitted
@@ -95,7 +105,7 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
     proposal = await _proposal_of(ctx, body)
     default_allow = body.default == ALLOW if body.default else ctx.default_allow
-    entries = await entry_change(proposal, ctx.datacenter)
+    entries = await compare_entries(proposal, ctx.datacenter)
     result = await _predict(ctx, ctx, body, proposal, default_allow, entries)
     if proposal.services != frozenset() or proposal.changes_egress or entries.matters:
         shared = await read_shared(ctx, lambda other: _predict(other, ctx, body, proposal, other.default_allow))
@@ -104,7 +114,7 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         if shared.results or unchecked:
             result = _combined({ctx.datacenter: result} | shared.results, unchecked)
     headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
-    headers |= {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS}
+    headers |= {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS, ENTRIES_JUDGED_HEADER: "true"}
     return await list_response(result.effects, list, headers)
 
 
@@ -118,7 +128,7 @@ async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
     else:
         upserts = await drafts_of(ctx, body.intentions)
     try:
-        written = {(kind, name): entry for kind, name, entry in map(stored_entry, body.config_entries)}
+        written = await VALIDATION.run(_stored_entries, body.config_entries) if body.config_entries else {}
     except ValueError as error:
         raise BadRequest(f"ConfigEntries: {error}") from None
     deleted = {(item.kind, item.name) for item in body.delete_config_entries}
@@ -130,13 +140,25 @@ async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
     return Proposal(stored, changed(stored, upserts, body.delete), entries, entries_after)
 
 
+def _stored_entries(bodies: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], Mapping[str, Any]]:
+    """Raises ValueError."""
+    entries: dict[tuple[str, str], Mapping[str, Any]] = {}
+    for kind, name, entry in map(stored_entry, bodies):
+        if kind == INTENTIONS:
+            raise ValueError(f"send the sources of a {INTENTIONS} entry as Intentions")
+        if kind not in KINDS:
+            raise ValueError(unknown_kind(kind))
+        entries[kind, name] = entry
+    return entries
+
+
 async def _predict(
     ctx: Context,
     origin: Context,
     body: SimulateBody,
     proposal: Proposal,
     default_allow: bool,
-    entries: EntryChange | None = None,
+    entries: ComparedEntries | None = None,
 ) -> _Result:
     """Return the effects in one datacenter, whose default is ``default_allow`` afterwards.
 
@@ -148,9 +170,10 @@ async def _predict(
     effects = await _egress_effects(ctx, viewer, proposal, default_allow, since) if proposal.changes_egress else []
     if (complete := await with_hidden_rules(origin, proposal)) is not None:
         rules = complete.rules(None, ctx.default_allow, default_allow)
-        effects += await wildcard_effects(viewer, WildcardChange(*rules, ignores_audit=body.ignore_audit), since)
-    effects += hidden_gateway_effects(origin, proposal)
-    entries = entries or await entry_change(proposal, ctx.datacenter)
+        wildcards = WildcardChange(*rules, ignores_audit=body.ignore_audit)
+        effects += await wildcard_effects(viewer, wildcards, since, proposal)
+    entries = entries or await compare_entries(proposal, ctx.datacenter)
+    effects += hidden_entry_effects(origin, entries.change)
     if entries.matters:
         rules = proposal.rules(None, ctx.default_allow, default_allow)
         effects += await entry_effects(viewer, entries, rules, since, ignores_audit=body.ignore_audit)
@@ -219,7 +242,8 @@ async def _egress_effects(
     running = {row["Service"] for row in traffic["Sidecars"] if row["Ready"]}
     narrow = narrow_callers(traffic["Sidecars"])
     policy = compile_policy(proposal.after, default_allow)
-    effects = list(egress_effects(visible, proposal.entries_before, proposal.entries_after, policy, running, narrow))
+    found = egress_effects(visible, proposal.entries_before, proposal.entries_after, policy, running, narrow)
+    effects = [with_id(item, proposal.subject) if item.effect == DEPENDS else item for item in found]
     if proposal.narrows_egress:
         outside = known.services.get(EGRESS, ServiceEvidence())
         reasons = [gap.reason for gap in gaps_of(EGRESS, outside, since, time.time())]

@@ -85,16 +85,16 @@ def gaps_of(name: str, service: ServiceEvidence, since: float, now: float) -> It
     """Yield the reasons why calls to a service since a Unix time may be unknown."""
     if service.is_uncounted:
         reason = "Envoy and native apps do not report the calls that they allow: with Envoy, try it in audit mode"
-        yield Gap(name, reason, hides_audited=False)
+        yield Gap(name, reason, hides_audited=False, is_acceptable=True)
     elif service.envoy_until > since:
         reason = (
             f"its proxy was Envoy until {time_text(service.envoy_until)}, which does not report the calls that it "
             "allows: try the change in audit mode, or use a shorter -since"
         )
-        yield Gap(name, reason, hides_audited=False)
+        yield Gap(name, reason, hides_audited=False, is_acceptable=True)
     if service.is_silent:
         reason = "none of its hosts has reported recently: start their agents, or remove them with lictor force-leave"
-        yield Gap(name, reason)
+        yield Gap(name, reason, is_acceptable=True)
     if service.known_since > max(since, now - LOST_CALLS_S):
         reason = (
             f"calls before {time_text(service.known_since)} are lost: wait until an hour after that, "

@@ -70,4 +70,4 @@ class Viewer(NamedTuple):
         """Replace the rows for hidden services with a single one."""
         visible = [effect for effect in doubts if self.sees_service(effect.destination)]
         hidden = [effect for effect in doubts if not self.sees_service(effect.destination)]
-        return [*visible, *(msgspec.structs.replace(effect, destination=WILDCARD) for effect in hidden[:1])]
+        return [*visible, *(msgspec.structs.replace(effect, destination=WILDCARD, id="") for effect in hidden[:1])]

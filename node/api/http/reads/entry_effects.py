@@ -1,22 +1,29 @@
-"""The rows of a prediction for changed routes, gateways, protocols, request normalization and JWT providers."""
+"""The rows of a prediction for changed configuration entries."""
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import cache, partial
+from typing import NamedTuple
 
 from node.api.http.reads.call_evidence import call_evidence, calls_with_paths
 from node.api.http.reads.call_viewer import Viewer
+from node.api.http.reads.finding_effects import FindingRows, Observed, without_healthy_targets
 from node.api.http.requests.context import Context
-from node.backend.fairness.scheduler import batches
-from node.backend.protocol.call_rpcs import RememberedPair
+from node.backend.acl.commands import config_permission
+from node.backend.fairness.scheduler import pause
 from node.observability.traffic.decisions import Rules
 from node.observability.traffic.entry_changes import EntryChange, EntryDoubts
+from node.observability.traffic.field_changes import all_findings
+from node.observability.traffic.findings import Finding
 from node.observability.traffic.gateway_changes import gateways_of
 from node.observability.traffic.merge import seen_pair
 from node.observability.traffic.proposal import Proposal
 from node.observability.traffic.recent_calls import is_recent, requests_since
-from node.observability.traffic.simulate import DEPENDS, Effect, Evidence
+from node.observability.traffic.simulate import DEPENDS, Effect, Evidence, Gap, Pair, with_id
+from raftstate.acl import READ
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
@@ -24,33 +31,53 @@ from raftstate.model.rows.intention import WILDCARD
 from raftstate.model.values.name_case import name_key
 
 
-async def entry_change(proposal: Proposal, datacenter: str) -> EntryChange:
+class ComparedEntries(NamedTuple):
+    """What changed entries do in one datacenter."""
+
+    change: EntryChange
+    findings: list[Finding]
+
+    @property
+    def matters(self) -> bool:
+        """Whether any call may be affected."""
+        return bool(self.findings) or self.change.matters
+
+
+async def compare_entries(proposal: Proposal, datacenter: str) -> ComparedEntries:
     """Compare the entries, including the plans that they result in."""
+    compare = partial(_compared, proposal, datacenter)
+    return compare() if proposal.entries_before is proposal.entries_after else await asyncio.to_thread(compare)
+
+
+def _compared(proposal: Proposal, datacenter: str) -> ComparedEntries:
     change = EntryChange(proposal.entries_before, proposal.entries_after, datacenter)
-    async for services in batches(change.routed):
-        for service in services:
-            change.compare_plans(service)
-    return change
+    for service in change.routed:
+        change.compare_plans(service)
+    return ComparedEntries(change, all_findings(change))
 
 
-def hidden_gateway_effects(ctx: Context, proposal: Proposal) -> Iterator[Effect]:
-    """Yield a row for each changed gateway whose stored entries the token cannot read, and so cannot compare."""
-    before = proposal.entries_before
-    after = proposal.entries_after
-    keys = [] if before is after else [key for key in {*before, *after} if before.get(key) != after.get(key)]
-    terminating = {name for kind, name in keys if kind == TERMINATING_GATEWAY.name}
-    for name in sorted(gateways_of(keys, before, after) | terminating):
-        hides_routes = (API_GATEWAY.name, name) in after and not ctx.may_read("mesh", "")
+def hidden_entry_effects(ctx: Context, change: EntryChange) -> Iterator[Effect]:
+    """Yield a row for each change whose stored entries the token cannot read, and so cannot compare."""
+    entries = change.entries
+    terminating = {name for kind, name in entries.keys if kind == TERMINATING_GATEWAY.name}
+    for name in sorted(gateways_of(entries.keys, entries.before, entries.after) | terminating):
+        hides_routes = (API_GATEWAY.name, name) in entries.after and not ctx.may_read("mesh", "")
         if hides_routes or not ctx.may_read("service", name):
             reason = f"the token cannot read the entries of {name}: use one with mesh:read, and service:read on it"
             yield Effect(name, WILDCARD, DEPENDS, "", "", 0, "", reason)
+    for kind, name in sorted(entries.keys):
+        need = config_permission(kind, name, READ)
+        if need is not None and not ctx.may_read(need.resource, need.name):
+            reason = f"the token cannot read the stored {kind} {name}: use one with {need.resource}:read"
+            yield Effect(WILDCARD, WILDCARD, DEPENDS, "", "", 0, "", reason)
 
 
 async def entry_effects(
-    viewer: Viewer, change: EntryChange, rules: tuple[Rules, Rules], since: float, *, ignores_audit: bool
+    viewer: Viewer, compared: ComparedEntries, rules: tuple[Rules, Rules], since: float, *, ignores_audit: bool
 ) -> list[Effect]:
-    """Return a row for each observed call that the entries may cause to be denied. Raises NodeError."""
+    """Return the rows for the calls that the entries may cause to be denied, or to fail. Raises NodeError."""
     ctx = viewer.ctx
+    change = compared.change
     callers = {row.source_service for side in rules for row in side.intentions} - {""}
     known = await call_evidence(ctx, None, callers)
     evidence = Evidence(
@@ -60,37 +87,66 @@ async def entry_effects(
         ignores_audit=ignores_audit,
     )
     doubts = EntryDoubts(change, *rules, evidence, viewer.sees_service)
+    rows = FindingRows(await without_healthy_targets(viewer, compared.findings), known.services)
     rerouted = {
         pair.destination
         for pair in filter(viewer.sees, known.pairs)
-        if name_key(pair.destination) in change.plans or change.gateway_of(pair.source)
+        if name_key(pair.destination) in change.plans
+        or change.gateway_of(pair.source)
+        or rows.needs_paths(pair.destination)
     }
     detailed = await calls_with_paths(ctx, viewer.origin, rerouted)
     pairs = [pair for pair in known.pairs if pair.destination not in detailed]
-    pairs += (pair for rows in detailed.values() for pair in rows)
+    pairs += (pair for found in detailed.values() for pair in found)
+    hidden_paths = rerouted - detailed.keys()
     open_pairs = set(known.open)
     effects: list[Effect] = []
-    async for batch in batches([pair for pair in pairs if pair.destination in known.services and viewer.sees(pair)]):
-        for pair in batch:
-            effects += _of_pair(doubts, pair, since, is_open=(pair.source, pair.destination) in open_pairs)
-    unknown: dict[str, Effect] = {}
-    async for gaps in batches(list(viewer.gaps(known, since, time.time()))):
-        for gap in gaps:
-            for source in filter(gap.hides, doubts.sources_of(gap.service)):
-                if any(doubts.of_pair(source, gap.service)) or any(doubts.of_request(source, gap.service)):
-                    unknown.setdefault(gap.service, Effect(WILDCARD, gap.service, DEPENDS, "", "", 0, "", gap.reason))
-    return [*effects, *viewer.anonymized(list(unknown.values()))]
+    for pair in pairs:
+        await pause()
+        seen = seen_pair(pair, is_open=(pair.source, pair.destination) in open_pairs)
+        if pair.destination not in known.services or not viewer.sees(pair) or not is_recent(seen, since):
+            continue
+        requests = _requests(seen, since)
+        effects += _of_pair(doubts, seen, pair.protocol, requests, hides_paths=pair.destination in hidden_paths)
+        await rows.add_calls(Observed(pair, [(method, path) for method, path, _ in requests]))
+    unknown: dict[tuple[str, bool], Effect] = {}
+    for gap in viewer.gaps(known, since, time.time()):
+        await pause()
+        await rows.add_gap(gap, doubts.may_call)
+        if effect := _of_gap(doubts, gap):
+            unknown.setdefault((gap.service, bool(effect.id)), effect)
+    effects += viewer.anonymized(list(unknown.values()))
+    return list(dict.fromkeys((*effects, *await rows.effects(viewer, change.entries))))
 
 
-def _of_pair(doubts: EntryDoubts, pair: RememberedPair, since: float, *, is_open: bool) -> Iterator[Effect]:
-    seen = seen_pair(pair, is_open=is_open)
-    if not is_recent(seen, since):
-        return
-    names = pair.source, pair.destination
-    if reason := next(doubts.of_pair(*names, pair.protocol), ""):
-        yield Effect(*names, DEPENDS, "", "", pair.calls, seen["LastCall"], reason)
-    unknown = {"Method": "", "Path": "", "LastSeen": seen["LastCall"]}
-    for row in requests_since(seen, since) if seen["Requests"] else [unknown]:
-        path = row.get("Pattern") or row["Path"]
-        if reason := next(doubts.of_request(*names, row["Method"], path), ""):
-            yield Effect(*names, DEPENDS, row["Method"], path, pair.calls, row["LastSeen"], reason)
+def _requests(seen: Pair, since: float) -> list[tuple[str, str, str]]:
+    """Return the method, path and last time of each request."""
+    if not seen["Requests"]:
+        return [("", "", seen["LastCall"])]
+    rows = requests_since(seen, since)
+    return [(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"]) for row in rows]
+
+
+def _of_pair(
+    doubts: EntryDoubts, seen: Pair, protocol: str, requests: Iterable[tuple[str, str, str]], *, hides_paths: bool
+) -> Iterator[Effect]:
+    names = seen["Source"], seen["Destination"]
+    subject = cache(partial(doubts.subject, *names))
+    if reason := next(doubts.of_pair(*names, protocol), ""):
+        yield with_id(Effect(*names, DEPENDS, "", "", seen["Calls"], seen["LastCall"], reason), subject())
+    for method, path, last_seen in requests:
+        found = doubts.of_request(*names, method, path)
+        if doubt := max(found, key=lambda item: item.lacks_evidence, default=None):
+            effect = Effect(*names, DEPENDS, method, path, seen["Calls"], last_seen, doubt.reason)
+            yield effect if doubt.lacks_evidence or hides_paths else with_id(effect, subject())
+
+
+def _of_gap(doubts: EntryDoubts, gap: Gap) -> Effect | None:
+    subjects = []
+    for source in filter(gap.hides, doubts.sources_of(gap.service)):
+        found = list(doubts.of_request(source, gap.service))
+        if any(item.lacks_evidence for item in found):
+            return gap._replace(is_acceptable=False).effect(None)
+        if found or any(doubts.of_pair(source, gap.service)):
+            subjects.append(doubts.subject(source, gap.service))
+    return gap.effect(subjects) if subjects else None

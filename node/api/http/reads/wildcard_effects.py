@@ -13,7 +13,7 @@ from node.backend.protocol.call_rpcs import RememberedPair
 from node.backend.selection.gateways import entries_of
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.proposal import Proposal
-from node.observability.traffic.simulate import DEPENDS, Effect, changed
+from node.observability.traffic.simulate import DEPENDS, Effect, changed, with_id
 from node.observability.traffic.wildcard_calls import WildcardChange, has_wildcards
 from raftstate.model.rows.intention import WILDCARD, Intention
 
@@ -33,7 +33,7 @@ async def with_hidden_rules(ctx: Context, proposal: Proposal) -> Proposal | None
     return Proposal([*rows, *proposal.before], after, entries, {**hidden, **proposal.entries_after})
 
 
-async def wildcard_effects(viewer: Viewer, change: WildcardChange, since: float) -> list[Effect]:
+async def wildcard_effects(viewer: Viewer, change: WildcardChange, since: float, proposal: Proposal) -> list[Effect]:
     """Return a row for each service that may begin to deny such calls. Raises NodeError."""
     if not change.services:
         return []
@@ -42,16 +42,18 @@ async def wildcard_effects(viewer: Viewer, change: WildcardChange, since: float)
     pairs = [pair for pair in known.pairs if pair.destination in change.services and viewer.sees(pair)]
     effects: list[Effect] = []
     async for batch in batches([pair for pair in pairs if pair.calls and pair.last_call >= since]):
-        effects += _of_pairs(viewer, change, batch)
-    doubts: dict[str, Effect] = {}
+        effects += _of_pairs(viewer, change, batch, proposal.subject)
+    doubts: dict[tuple[str, bool], Effect] = {}
     for gap in (gap for gap in viewer.gaps(known, since, time.time()) if gap.service in change.services):
         async for sources in batches(list(filter(gap.hides, change.sources()))):
             for owner, _ in (item for source in sources for item in change.exclusions(source, gap.service)):
-                doubts.setdefault(owner, Effect(WILDCARD, owner, DEPENDS, "", "", 0, "", gap.reason))
+                doubts.setdefault((owner, gap.is_acceptable), gap._replace(service=owner).effect(proposal.subject))
     return [*effects, *viewer.anonymized(list(doubts.values()))]
 
 
-def _of_pairs(viewer: Viewer, change: WildcardChange, pairs: Iterable[RememberedPair]) -> Iterator[Effect]:
+def _of_pairs(
+    viewer: Viewer, change: WildcardChange, pairs: Iterable[RememberedPair], subject: object
+) -> Iterator[Effect]:
     for pair in pairs:
         for owner, host in change.exclusions(pair.source, pair.destination):
             reason = (
@@ -59,6 +61,7 @@ def _of_pairs(viewer: Viewer, change: WildcardChange, pairs: Iterable[Remembered
                 f"allow it to call {owner} without permissions or a JWT, or check that it does not use that host"
             )
             if viewer.sees_service(owner):
-                yield Effect(pair.source, owner, DEPENDS, "", "", pair.calls, time_text(pair.last_call), reason)
+                effect = Effect(pair.source, owner, DEPENDS, "", "", pair.calls, time_text(pair.last_call), reason)
+                yield with_id(effect, (pair.source, subject))
             else:
                 yield Effect(pair.source, WILDCARD, DEPENDS, "", "", 0, "", HIDDEN)

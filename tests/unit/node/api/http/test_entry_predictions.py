@@ -5,91 +5,31 @@ from __future__ import annotations
 import asyncio
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from cli.main import main
-from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
 from tests.support.api.acl import ROOT, ask, guarded, token_with
-from tests.support.api.http_api import Node, serving
-from tests.support.promises import PATIENCE_S
-
-Entry = dict[str, Any]
-KEYS = {"Remote": {"URI": "https://login.example/keys"}}
-PROVIDER = {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": KEYS, "Audiences": ["a"]}
-
-
-def defaults(name: str, protocol: str, **fields: Any) -> Entry:
-    return {"Kind": "service-defaults", "Name": name, "Protocol": protocol, **fields}
-
-
-def router(prefix: str, name: str = "api", **destination: Any) -> Entry:
-    route = {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": destination}
-    return {"Kind": "service-router", "Name": name, "Routes": [route]}
-
-
-def resolver(**fields: Any) -> Entry:
-    return {"Kind": "service-resolver", "Name": "api", **fields}
-
-
-def splitter(other: str) -> Entry:
-    return {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 90}, {"Weight": 10, "Service": other}]}
-
-
-def normalization(**fields: Any) -> Entry:
-    return {"Kind": "mesh", "Name": "mesh", "HTTP": {"Incoming": {"RequestNormalization": fields}}}
-
-
-def intentions(name: str, **source: Any) -> Entry:
-    return {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": "web", **source}]}
-
-
-def prefixes(*paths: str, **fields: Any) -> list[Entry]:
-    return [{"Action": "allow", "HTTP": {"PathPrefix": path}, **fields} for path in paths]
-
-
-def rule(prefix: str, service: str, **filters: Any) -> Entry:
-    matches = [{"Path": {"Match": "prefix", "Value": prefix}}]
-    return {"Matches": matches, "Services": [{"Name": service}], "Filters": filters}
-
-
-def route(*rules: Entry, name: str = "site", **fields: Any) -> Entry:
-    return {"Kind": "http-route", "Name": name, "Parents": [{"Name": "web"}], "Rules": rules, **fields}
-
-
-def listeners(*hostnames: str) -> Entry:
-    items = [{"Name": f"l{n}", "Port": 80, "Protocol": "http", "Hostname": name} for n, name in enumerate(hostnames)]
-    return {"Kind": "api-gateway", "Name": "web", "Listeners": items}
-
-
-def ingress(service: str, protocol: str = "http", **fields: Any) -> Entry:
-    listener = {"Port": 8080, "Protocol": protocol, "Services": [{"Name": service, **fields}]}
-    return {"Kind": "ingress-gateway", "Name": "web", "Listeners": [listener]}
-
-
-def links(*names: str) -> Entry:
-    return {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": name} for name in names]}
-
-
-def destination(*addresses: str) -> Entry:
-    return defaults("cache", "tcp", Destination={"Addresses": addresses, "Port": 6379})
-
-
-STORED = [
-    *(defaults(name, "http") for name in ("api", "open", "closed", "shop", "account")),
-    defaults("etcd", "grpc"),
+from tests.support.api.http_api import serving
+from tests.support.traffic.entry_predictions import (
     PROVIDER,
-    router("/old/", "shop", PrefixRewrite="/new/"),
-    intentions("api", Permissions=prefixes("/orders/", "/v3/")),
-    intentions("shop", Permissions=prefixes("/new/")),
-    intentions("account", Permissions=prefixes("/", JWT={"Providers": [{"Name": "login"}]})),
-    intentions("open", Action="allow"),
-    intentions("etcd", Action="allow"),
-    intentions("cache", Action="allow"),
-    intentions("closed", Action="deny"),
-]
-CALLS = {"api": "/orders/7", "shop": "/new/cart", "account": "/me", "etcd": "", "cache": ""}
+    STORED,
+    Entry,
+    defaults,
+    destination,
+    effects_of,
+    ingress,
+    links,
+    listeners,
+    normalization,
+    prepare,
+    resolver,
+    route,
+    router,
+    rule,
+    splitter,
+)
+
 CASES: list[tuple[list[Entry], set[str]]] = [
     (STORED[:8], set()),
     ([router("/orders/", PrefixRewrite="/v2/orders/")], {"api"}),
@@ -106,11 +46,11 @@ CASES: list[tuple[list[Entry], set[str]]] = [
     ([resolver(Redirect={"Service": "closed"})], {"api"}),
     ([resolver(Failover={"*": {"Service": "closed"}})], {"api"}),
     ([resolver(Failover={"*": {"Targets": [{"Peer": "other"}]}})], {"api"}),
-    ([resolver(ConnectTimeout="3s")], set()),
+    ([resolver(ConnectTimeout="8s")], set()),
     ([defaults("etcd", "http")], {"etcd"}),
     ([defaults("etcd", "http2")], set()),
     ([defaults("api", "tcp")], {"api"}),
-    ([defaults("cache", "http")], set()),
+    ([defaults("cache", "http")], {"cache"}),
     ([normalization(MergeSlashes=True)], {"api", "shop", "account"}),
     ([PROVIDER | {"Issuer": "other"}], {"account"}),
     ([PROVIDER | {"Audiences": ["a", "b"]}], set()),
@@ -174,7 +114,7 @@ UNRECORDED_CASES: list[tuple[list[Entry], set[str]]] = [
 ]
 FRONT = {"Kind": "service-resolver", "Name": "front", "Redirect": {"Service": "api"}}
 WILDCARD_CASES: list[tuple[list[Entry], set[str]]] = [
-    ([ingress("*", MaxConnections=10)], set()),
+    ([ingress("*", MaxConnections=30_000)], set()),
     ([ingress("api")], {"api", "shop", "account"}),
     ([ingress("*", "grpc")], {"api", "shop", "account"}),
 ]
@@ -187,22 +127,8 @@ INGRESS_CASES: list[tuple[list[Entry], set[str]]] = [
     ([ingress("*")], set()),
     ([ingress("*", "grpc")], {"api"}),
     ([ingress("open")], {"api"}),
-    ([ingress("api", MaxConnections=10)], set()),
+    ([ingress("api", MaxConnections=30_000)], set()),
 ]
-
-
-async def prepare(node: Node, *more: Entry) -> None:
-    for entry in (*STORED, *more):
-        await node.put("/v1/config", entry)
-    for service, path in CALLS.items():
-        requests = (ObservedRequest("GET", path, 2e9),) if path else ()
-        counts = CallerCounts("web", "http" if path else "tcp", calls=1, last_call=2e9, requests=requests)
-        node.agent.streams.traffic.ledger.record(f"{service}-1", service, SidecarTraffic(1.0, (counts,)), 0.0)
-    async with asyncio.timeout(PATIENCE_S):
-        index, pairs = "0", []
-        while len(pairs) < len(CALLS):
-            async with node.http.get(f"{node.url}/v1/mesh/traffic?index={index}&wait=1s") as answer:
-                index, pairs = answer.headers["X-Consul-Index"], (await answer.json())["Pairs"]
 
 
 @pytest.mark.parametrize(
@@ -224,13 +150,7 @@ async def test_an_entry_is_in_doubt_only_if_it_can_lead_to_a_denial(
 ) -> None:
     async with serving(tmp_path) as node:
         await prepare(node, *stored)
-        found = []
-        for entries, _ in cases:
-            async with node.http.put(f"{node.url}/v1/mesh/simulate", json={"ConfigEntries": entries}) as answer:
-                assert answer.status == 200, await answer.text()
-                found.append(
-                    (entries, {row["Destination"] for row in await answer.json() if row["Effect"] != "allowed"})
-                )
+        found = [(entries, {row["Destination"] for row in await effects_of(node, *entries)}) for entries, _ in cases]
         assert [case for case in found if case not in cases] == []
 
 
@@ -248,8 +168,9 @@ async def test_the_gate_fails_for_a_router_and_names_what_it_does_not_judge(
         assert await asyncio.to_thread(main, words) == 2
     out, err = capsys.readouterr()
     assert "may send it to api as /v2/orders/" in out
-    assert "not judged: ingress-gateway edge (TLS, JWTs and limits in Listeners); service-resolver api " in err
-    assert "service-resolver api (ConnectTimeout); key color." in err
+    assert "service-resolver api: ConnectTimeout changes from unset to 3s" in out
+    assert "edge" not in out, "a new gateway has no calls"
+    assert "not judged: key color." in err
 
 
 async def test_the_gate_fails_for_a_file_with_only_a_route(
