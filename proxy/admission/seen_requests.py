@@ -16,7 +16,7 @@ from raftstate.model.proxy.traffic import CALLERS_MAX, UNRECORDED, ObservedReque
 def keys_of(request: Request) -> list[Key]:
     """Return the methods and the path under which a request is recorded."""
     overrides = overriding_methods(request.method, request.headers)  # permissions must allow these too
-    if request.ambiguity or len(overrides) > OVERRIDES_MAX:  # no permission covers such a request
+    if request.strict_ambiguity or len(overrides) > OVERRIDES_MAX:  # no permission covers such a request
         return [UNRECORDED]
     path = request.forward_target.partition("?")[0]
     return [(method, path) for method in (request.method, *overrides)]

@@ -61,7 +61,7 @@ class Decision:
     key_wait: KeyWait | None = None
     """Set if the denial is not final: the JWT's key may have been published since the keys were fetched."""
     by_path: bool = False
-    """Whether a permission matches on paths, so that the request must be forwarded with its path normalized."""
+    """Whether the request must be forwarded with its path normalized, because a permission matches on paths."""
     ambiguous: bool = False
     """Whether the request is denied because apps interpret its path in different ways."""
     by_deny_permission: bool = False
@@ -163,6 +163,21 @@ class _Rule:
                 break
         return requirements
 
+    def allows_unaltered(
+        self, request: Request, overrides: list[str], requirements: tuple[JwtRequirement, ...]
+    ) -> bool:
+        """Whether every interpretation of the path as it was sent is allowed, with no further JWT requirement."""
+        paths = request.unaltered_paths()
+        for method in [request.method, *overrides]:
+            for path in paths:
+                interpretation = request.interpreted_as(method, path)
+                permission = self.first_match(interpretation)
+                if permission is None or not permission.allow:
+                    return False
+                if [item for item in self.jwt_for(permission, interpretation) if item not in requirements]:
+                    return False
+        return bool(paths)
+
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
 
@@ -210,8 +225,8 @@ class Policy:
         """Authorize an HTTP request by the first matching permission; deny it if none matches.
 
         If the intention has permissions, the decision includes them. If any permission matches on paths, the path is
-        normalized as described in :mod:`proxy.authz.request`, and must be forwarded in that form. If any permission
-        matches on methods, the methods in method-override headers must be allowed too.
+        normalized as described in :mod:`proxy.authz.request`, and `Decision.by_path` says which form to forward. If
+        any permission matches on methods, the methods in method-override headers must be allowed too.
         """
         rule = self._find(source, service, instance)
         if rule is None:
@@ -263,7 +278,7 @@ class Policy:
         overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
         paths = request.other_paths if rule.by_path else ()
         requirements = rule.jwt_for(permission, request)
-        if overrides or paths:
+        if overrides or paths or request.is_altered:
             return self._decide_interpretations(rule, requirements, request, overrides, paths)
         return self._decide_by_jwt(rule.allowed, requirements, request) if requirements else rule.allowed
 
@@ -289,7 +304,10 @@ class Policy:
             requirements += tuple(
                 [item for item in rule.jwt_for(permission, interpretation) if item not in requirements]
             )
-        return self._decide_by_jwt(rule.allowed, requirements, request) if requirements else rule.allowed
+        allowed = rule.allowed
+        if rule.by_path and request.is_altered and rule.allows_unaltered(request, overrides, requirements):
+            allowed = replace(allowed, by_path=False)
+        return self._decide_by_jwt(allowed, requirements, request) if requirements else allowed
 
     def _decide_by_jwt(
         self, allowed: Decision, requirements: tuple[JwtRequirement, ...], request: Request

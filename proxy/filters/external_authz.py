@@ -87,8 +87,8 @@ class ExternalAuthzFilter(AuthServiceFilter):
             return _NO_PATH
         request = Request(exchange.method_name, exchange.target.decode("latin-1"))
         request.normalization = self._me.normalization
-        if request.ambiguity:
-            return LocalReply(400, BAD_REQUEST, request.rejection)
+        if request.strict_ambiguity:
+            return LocalReply(400, BAD_REQUEST, f"{request.strict_ambiguity}, which external authorization rejects")
         exchange.target = request.forward_target.encode("latin-1")
         return None
 

@@ -1,7 +1,7 @@
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
 If an intention has L7 permissions, request trailers are dropped, because they arrive after the decision.
- If the permissions match on paths, the normalized path is forwarded.
+If the permissions match on paths, and do not allow every interpretation of one, the normalized path is forwarded.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class IntentionsFilter(Filter):
         return not OVERRIDE_NAMES.includes(name)
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
-        """Authorize again. If permissions now match on paths, the app must have received the normalized target."""
+        """Authorize again. If permissions now need the normalized target, the app must have received that."""
         request, sent_target = exchange.verified_request, exchange.authorized_target
         if request is None:
             return None

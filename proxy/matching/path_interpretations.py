@@ -27,6 +27,7 @@ _OVERLONG: Final = re.compile(
     r"(?:\xc0|\xe0\x80|\xf0\x80\x80)([\x80-\xbf])|(?:\xc1|\xe0\x81|\xf0\x80\x81)([\x80-\xbf])"
 )
 _IGNORABLE: Final = re.compile(r"[\x00-\x1f\x7f\udc80-\udcff\ufeff]")
+_LATIN_1: Final = {0xDC00 + byte: byte for byte in range(0x80, 0x100)}
 _SEPARATOR: Final = re.compile(r"[/\\]")
 _SPELLINGS: Final = [
     [chr(byte) if chr(byte) in ascii_letters + digits + "/-._~" + kept else escape % byte for byte in range(256)]
@@ -59,7 +60,7 @@ def decoded_path_interpretations(path: str) -> set[str]:
     """Return each interpretation of a path as text. Raises :class:`TooManyInterpretations`."""
     encoded_paths = _closure({path}, _BEFORE_DECODING)
     decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in encoded_paths}
-    return {_text(item) for item in _closure(decoded, _AFTER_DECODING)}
+    return {text for item in _closure(decoded, _AFTER_DECODING) for text in (_text(item), _text_or_latin_1(item))}
 
 
 def escapes_prefix(prefix: str, rest: str) -> bool:
@@ -106,6 +107,12 @@ def _spellings(decoded: str) -> set[str]:
 
 def _text(decoded: str) -> str:
     return decoded.replace(_KEPT_SLASH, "%2F").encode("latin-1").decode(errors="replace")
+
+
+def _text_or_latin_1(decoded: str) -> str:
+    """Like `_text`, for an app that reads the bytes which are not UTF-8 as Latin-1."""
+    text = decoded.replace(_KEPT_SLASH, "%2F").encode("latin-1").decode(errors="surrogateescape")
+    return text.translate(_LATIN_1)
 
 
 def _without_dot_segments(path: str) -> str:

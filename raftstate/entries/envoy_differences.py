@@ -74,10 +74,11 @@ class Difference(Enum):
         "requires that both methods are allowed",
         "requires that one permission allows both, and denies names such as `X_HTTP_Method`",
     )
-    ESCAPED_SLASHES = (
-        "`%2F` under `KEEP_UNCHANGED`, where permissions match on paths",
-        "forwards the path if all of its interpretations are allowed",
-        "rejects escaped slashes where permissions match on paths",
+    UNUSUAL_PATHS = (
+        "a path with `//` or dot segments or, under `KEEP_UNCHANGED`, with `%2F`, where permissions match on paths",
+        "forwards the path unchanged if all of its interpretations are allowed",
+        "normalizes or rejects an unusual path if it has dot segments, or if a permission of any caller may depend "
+        "on more than its plain start",
     )
     REWRITE_GUARD = (
         "`PrefixRewrite` of a path with escapes, parameters, dot segments or repeated slashes",

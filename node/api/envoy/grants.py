@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from node.api.envoy.jwt import has_valid_jwt
+from node.api.envoy.path_rules import PathRule, path_rule
 from node.api.envoy.permissions import first_match_rules, for_viewed_requests, headers_used
 from node.api.envoy.types import ANY, EnvoyConfig, SharedRules
 from proxy.authz.permission import matches_on_path
@@ -28,7 +29,13 @@ class Grant:
     """The names of the headers that the permissions depend on."""
     by_method: bool = False
     """Whether the permissions depend on the method."""
-    by_path: bool = False
+    paths: frozenset[PathRule] = frozenset()
+    """What the permissions require of the path."""
+
+    @property
+    def by_path(self) -> bool:
+        """Whether the permissions depend on the path."""
+        return bool(self.paths)
 
 
 def _single(rule: EnvoyConfig) -> Grant:
@@ -65,5 +72,5 @@ def _compile(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) ->
         frozenset(map(_digest, rules)),
         frozenset(headers_used(permissions)),
         any(permission.http.methods for permission in permissions),
-        any(matches_on_path(permission.http) for permission in permissions),
+        frozenset(path_rule(permission.http) for permission in permissions if matches_on_path(permission.http)),
     )

@@ -34,7 +34,7 @@ def differences_in(
     if kind in ("request-limits", "request-tests") or entry.get("RateLimits"):
         yield "RateLimits" if kind == "service-defaults" else "Kind", Difference.UNSUPPORTED_ENTRIES
     if kind == "mesh" and (settings := normalization_of(entry)) and settings.escaped_slashes == KEEP_UNCHANGED:
-        yield "PathWithEscapedSlashesAction", Difference.ESCAPED_SLASHES
+        yield "PathWithEscapedSlashesAction", Difference.UNUSUAL_PATHS
     if kind == "service-splitter" and entry.get("Sticky"):
         yield "Sticky", Difference.STICKY_SPLITS
     if kind == "service-resolver":

@@ -19,7 +19,7 @@ def paths(target: str) -> set[str]:
     for drops, first, twice, backslash, merges, resolves in product(("", "before", "after"), *[(False, True)] * 5):
         path = re.split(r"[?#]", target)[0]
         if first:  # dot segments are removed before escaped slashes are decoded
-            path = _resolved(path)
+            path = resolved(path)
         path = unquote(_without_parameters(path) if drops == "before" else path)
         if twice:
             path = re.sub(r"(?i)%(2e|2f|5c)", lambda escape: unquote(escape[0]), path)
@@ -29,7 +29,7 @@ def paths(target: str) -> set[str]:
             path = _without_parameters(path)
         while merges and "//" in path:
             path = path.replace("//", "/")
-        found.add(_resolved(path) if resolves else path)
+        found.add(resolved(path) if resolves else path)
     return found
 
 
@@ -37,7 +37,7 @@ def _without_parameters(path: str) -> str:
     return "/".join(segment.split(";")[0] for segment in path.split("/"))
 
 
-def _resolved(path: str) -> str:
+def resolved(path: str) -> str:
     """RFC 3986, section 5.2.4."""
     kept: list[str] = []
     segments = path.split("/")[1:]

@@ -139,7 +139,10 @@ def _as_usual(outcome: Outcome, answer: Answer) -> Outcome | None:
     if not answer.rows:
         return outcome
     if answer.fate.is_allowed:
-        return outcome._replace(request_headers=comparable(answer.usual.request.headers))
+        usual = answer.usual.request
+        return outcome._replace(
+            request_line=f"{usual.method} {usual.target}", request_headers=comparable(usual.headers)
+        )
     return None if answer.usual.is_allowed or answer.fate.status == 400 else Outcome(answer.usual.status)
 
 

@@ -44,7 +44,19 @@ def answers(model: Model, request: Request, pairing: Pairing, reading: Reading =
     fates = model.fates(request, reading)
     if pairing.callee != ENVOY or model.is_tcp:
         return [Answer(fate, fate) for fate in fates]
-    return [_at_envoy(model, request, reading, number, fate) for number, fate in enumerate(fates)]
+    found = [_at_envoy(model, request, reading, number, fate) for number, fate in enumerate(fates)]
+    normalized = model.fates(request, reading._replace(always_normalizes=True))
+    return found + [
+        _with_target(answer, other.request.target)
+        for answer, other in zip(found, normalized, strict=True)
+        if answer.fate.is_allowed and answer.fate.request.target != other.request.target
+    ]
+
+
+def _with_target(answer: Answer, target: str) -> Answer:
+    """Envoy may normalize a path that the manual leaves unchanged. ``test_real_servers.py`` says when it does not."""
+    fate = answer.fate._replace(request=answer.fate.request._replace(target=target))
+    return Answer(answer.usual, fate, (*answer.rows, Difference.UNUSUAL_PATHS))
 
 
 def _at_envoy(model: Model, request: Request, reading: Reading, number: int, usual: Fate) -> Answer:

@@ -9,6 +9,7 @@ from string import ascii_letters, digits
 from typing import NamedTuple
 from urllib.parse import parse_qs, unquote
 
+from tests.support.http.app_readings import resolved
 from tests.support.proxy_comparison.scenario import (
     CLAIM,
     CLIENT_CERT,
@@ -47,6 +48,8 @@ class Reading(NamedTuple):
     """How many different values of a header a regular expression can test."""
     sees_claims: bool = True
     sees_token: bool = True
+    always_normalizes: bool = False
+    """Whether a path is normalized even if all of its readings are allowed."""
 
 
 MANUAL = Reading()
@@ -227,6 +230,20 @@ def _normalized(path: str) -> str:
     return "/" if relative == "." else "/" + relative + "/" * path.endswith(("/", "/.", "/.."))
 
 
+def _readings(path: str) -> set[str]:
+    """Return what apps may make of a path that has a normalized form, with the escapes that remain to be decoded."""
+    unreserved = ascii_letters + digits + "-._~"
+    undecoded = re.sub("%(..)", lambda m: "%25" + m[1] if unquote(m[0]) in unreserved else m[0], path)
+    found = {unquote(path).replace("%", "%25"), undecoded}
+    for _ in range(3):
+        found |= {re.sub(";[^/]*", "", item) for item in found}
+        found |= {re.sub("^//+[^/]*/?", "/", item) for item in found}
+        found |= {re.sub("/+", "/", item) for item in found}
+        found |= {resolved(item) for item in found}
+        found |= {resolved(item).rstrip("/") or "/" for item in found if item.endswith(("/.", "/.."))}
+    return found
+
+
 def role_of(request: Request) -> str:
     """Return the claim of a request's token; empty if it has no valid one."""
     return ROLES.get("".join(request.values("authorization")), "")
@@ -250,6 +267,7 @@ class _Permissions:
     def decide(self, request: Request, *, uses_jwt: bool) -> tuple[Request, int]:
         """Return the request as it is forwarded, and the status of its rejection."""
         request = without(request, CLIENT_CERT, *[CLAIM] * uses_jwt)
+        sent = request.target
         if re.search("'Path[EPR]|':path", repr(self._permissions)):
             path, mark, query = request.target.partition("?")
             if not (path := _normalized(path)):
@@ -259,15 +277,10 @@ class _Permissions:
         if not self._permissions:
             return request, 0 if self._action == "allow" else 403
         view = self._view(request, is_verified=uses_jwt and bool(role_of(request)))
-        methods = (request.method, *request.values("x-http-method-override"))
-        required = []
-        for group in [methods] if self._reading.by_one_permission else [(method,) for method in methods]:
-            first = self._first_match(view, group)
-            if first is None or first["Action"] == "deny":
-                return request, 403
-            required += self._providers(view, group)
-            if group[0] == "HEAD" and "Methods" not in first["HTTP"]:
-                required += self._providers(view, ("GET",))
+        if (required := self._required(view)) is None:
+            return request, 403
+        if sent != request.target and self._allows_unchanged(view._replace(target=sent), required):
+            request = request._replace(target=sent)
         if not required:
             return request, 0
         if not role_of(request):
@@ -275,6 +288,25 @@ class _Permissions:
         if role_of(request) != "admin" and any("VerifyClaims" in item for item in required):
             return request, 403
         return with_token_consumed(request), 0
+
+    def _required(self, view: Request) -> list[Entry] | None:
+        """Return the providers whose tokens a request needs; None if it is denied."""
+        methods = (view.method, *view.values("x-http-method-override"))
+        required = []
+        for group in [methods] if self._reading.by_one_permission else [(method,) for method in methods]:
+            first = self._first_match(view, group)
+            if first is None or first["Action"] == "deny":
+                return None
+            required += self._providers(view, group)
+            if group[0] == "HEAD" and "Methods" not in first["HTTP"]:
+                required += self._providers(view, ("GET",))
+        return required
+
+    def _allows_unchanged(self, view: Request, required: list[Entry]) -> bool:
+        path, mark, query = view.target.partition("?")
+        needs = [self._required(view._replace(target=item + mark + query)) for item in _readings(path)]
+        is_allowed = all(need is not None and all(item in required for item in need) for need in needs)
+        return is_allowed and not self._reading.always_normalizes
 
     def _view(self, request: Request, *, is_verified: bool) -> Request:
         """Return a request with the headers that permissions see."""

@@ -83,7 +83,17 @@ TEAMS = GET.plus("x-team", "a").plus("x-team", "b").plus("x-team", "c")
 CONSUMED = arrival(GET.plus("x-role", "admin"))
 ESCAPED = GET._replace(target="/api/v%31")
 ODD = GET._replace(target="/api/x;y")
+DOTTED = GET._replace(target="/a/./b")
 CASES = [
+    Case(
+        Difference.UNUSUAL_PATHS,
+        model_of([ALL]),
+        DOTTED,
+        arrival(DOTTED),
+        TO_ENVOY,
+        arrival(GET._replace(target="/a/b")),
+        (model_of([rule("allow", Methods=["GET"])]), DOTTED, arrival(DOTTED)),
+    ),
     denial(
         Difference.UNDERSCORES, [on_header("deny", "x", Present=True), ALL], GET.plus("trace_id", "7"), [ALL], 400
     ),
@@ -136,7 +146,7 @@ CASES = [
         Difference.REWRITE_GUARD,
         model_of([ALL], [BY_REGEX, REWRITE]),
         ESCAPED,
-        arrival(GET._replace(target="/v1")),
+        arrival(GET._replace(target="/v%31")),
         FROM_BUILTIN,
         Outcome(400),
         (model_of([ALL], [BY_REGEX, REWRITE]), ODD, arrival(GET._replace(target="/x;y"))),

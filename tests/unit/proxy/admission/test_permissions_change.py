@@ -42,13 +42,25 @@ async def test_http1_is_reauthorized_by_headers_only_for_callers_whose_permissio
 async def test_an_ambiguous_path_is_not_allowed_after_the_change() -> None:
     async with rig(App(answer=silent), policy_of(default=True)) as r:
         reader, writer = await r.connect()
-        writer.write(b"GET /public/../secret/../public/a HTTP/1.1\r\nHost: db\r\n\r\n")
+        writer.write(b"GET /secret/../public/a HTTP/1.1\r\nHost: db\r\n\r\n")
         await eventually(lambda: bool(r.app.seen))
-        assert r.app.seen[0].target == "/public/../secret/../public/a", "no permissions: passed on as it came"
+        assert r.app.seen[0].target == "/secret/../public/a", "no permissions: passed on as it came"
         r.policy = policy_of(only(HTTPMatch(path_prefix="/public")))
         assert r.http.recheck(SOURCES) == 1
         async with asyncio.timeout(PATIENCE_S):
             assert b" 403 " in await reader.readline()
+        writer.close()
+
+
+async def test_an_unusual_path_goes_on_if_all_of_its_interpretations_are_allowed() -> None:
+    async with rig(App(answer=silent), policy_of(default=True)) as r:
+        _, writer = await r.connect()
+        writer.write(b"GET /public/a//b HTTP/1.1\r\nHost: db\r\n\r\n")
+        await eventually(lambda: bool(r.app.seen))
+        r.policy = policy_of(only(HTTPMatch(path_prefix="/public")))
+        assert r.http.recheck(SOURCES) == 0
+        r.policy = policy_of(only(HTTPMatch(path_exact="/public/a/b")))
+        assert r.http.recheck(SOURCES) == 1
         writer.close()
 
 

@@ -74,9 +74,12 @@ def test_an_ambiguous_path_is_rejected_with_its_own_reason() -> None:
         "/..": "above the root",
         "/..%3Bx%3By": "parameter",
         "/a%2Fb": "KEEP_UNCHANGED",
-        "/%zz": "InsecureDisable",
+        "/%zz": "KEEP_UNCHANGED",
+        "/%2e%2e%2Fa": "plain form",
     }.items():
         assert words in read(target).rejection
+        assert "Insecure" not in read(target).rejection
+    assert "KEEP_UNCHANGED" not in read("/%zz", escaped_slashes=KEEP_UNCHANGED).rejection
     assert "above the root" in read("/..%2Fa", escaped_slashes=KEEP_UNCHANGED).ambiguity
 
 

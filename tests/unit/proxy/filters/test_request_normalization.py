@@ -29,6 +29,27 @@ async def test_escaped_slashes_are_kept_if_permissions_allow_every_interpretatio
 
 
 @every_role_and_version
+async def test_a_rule_about_one_path_leaves_the_others_alone(case) -> None:
+    unusual = ("/a/resize/https://x/cat.png", "/a/b/./c", "/a/%7eme?q=//", "/a/caf%c3%a9")
+    ambiguous = ("/a/release%252F1.2", "/a/caf%E9.pdf", "/a/two%0Alines", "/a/100%")
+    async with stage(case) as s:
+        await deny_admin(s)
+        assert [await outcome(s, path) for path in unusual] == list(unusual)
+        assert await outcome(s, "/a//admin") == 403
+        assert await outcome(s, "/a/admin/../b") == "/a/b", "an app that keeps dot segments would see /a/admin"
+        assert await outcome(s, "/a/b//../../admin") != "/a/b//../../admin"
+        assert [await outcome(s, path) for path in ambiguous] == [400] * 4
+        await configure(s, everywhere=True, PathWithEscapedSlashesAction="KEEP_UNCHANGED")
+        assert [await outcome(s, path) for path in ambiguous] == list(ambiguous)
+        for path in ("/a/b/%252E%252E/admin", "/a/ad%E9min", "/a/b/%c0%ae%c0%ae/admin", "/a/b/..;/admin"):
+            response = await s.request(path)
+            assert response.status == 400
+            assert b"Insecure" not in response.body
+        await configure(s, everywhere=True, MergeSlashes=True)
+        assert await outcome(s, "/a/b//c") == "/a/b/c"
+
+
+@every_role_and_version
 async def test_escaped_slashes_are_rejected_until_the_action_is_removed(case) -> None:
     async with stage(case) as s:
         await configure(s, PathWithEscapedSlashesAction="REJECT_REQUEST")

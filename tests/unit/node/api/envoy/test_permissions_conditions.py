@@ -69,6 +69,9 @@ def test_a_text_that_envoy_cannot_decide_is_denied(http: HTTPMatch) -> None:
         assert not admits(policies, WEB, Request.of("GET", "/" + "%C3%B6" * len(plain), {"x": "ö" * len(plain)}))
 
 
+PATH_RULE = f"prefixes[{lua.string('/a')}] = true"
+
+
 def needs(*rows: Intention, **sections: Any) -> set[str]:
     """Return the statements that follow the functions of the request view."""
     snapshot = make_snapshot(*rows, **sections)
@@ -82,6 +85,7 @@ def test_the_request_view_stores_only_what_the_permissions_need() -> None:
     assert needs(Intention("web", "backend", permissions=BY_PATH), mode=AUDIT) == {
         "audits = true",
         "normalizes = true",
+        PATH_RULE,
     }
     by_header = Intention("web", "backend", permissions=BY_HEADER)
     assert needs(by_header) == {'wanted["x-role"] = true', "normalizes = true"}
@@ -91,7 +95,7 @@ def test_the_request_view_stores_only_what_the_permissions_need() -> None:
 
 def test_paths_are_normalized_only_for_the_callers_whose_permissions_match_on_them() -> None:
     def enforced(callers: dict[str, str]) -> set[str]:
-        return {f"table.insert(enforced, {lua.table(callers.items())})", "normalizes = true"}
+        return {f"table.insert(enforced, {lua.table(callers.items())})", "normalizes = true", PATH_RULE}
 
     web = rbac.spiffe_uri("web", make_snapshot())
     whole = lua.table([("", "true")])

@@ -1,0 +1,15 @@
+// Responds with the paths by which Go's net/http routes a request, and finds a file.
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path"
+)
+
+func main() {
+	panic(http.ListenAndServe("127.0.0.1:"+os.Args[1], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%s\x01%s", r.URL.Path, path.Clean(r.URL.Path))
+	})))
+}
