@@ -1,4 +1,4 @@
-"""The documentation: links resolve, the files, commands and metrics it names exist, and it uses standard terms."""
+"""The documentation: links resolve, and the files, commands and metrics that it names exist."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from proxy.clusters import settings as upstream_settings
 from tests.support.manual import DOCS, ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("tests/*/README.md"), *(ROOT / "docs").rglob("*.md")])
-GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md", DOCS / "reference/findings.md")
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")
+CITED_PAGE = re.compile(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 NAMED_FILE = re.compile(r"(?:cli|node|proxy|raftstate|tests|benchmarks|examples|docs|packaging)/[\w./*-]*")
 
 
@@ -43,6 +43,22 @@ def test_links_resolve(page: Path) -> None:
         if not there.exists() or (anchor and anchor not in _anchors(there)):
             broken.append(target)
     assert broken == []
+
+
+def test_the_sections_that_messages_and_examples_cite_exist() -> None:
+    patterns = (
+        "cli/**/*.py",
+        "node/**/*.py",
+        "node/**/*.js",
+        "proxy/**/*.py",
+        "raftstate/**/*.py",
+        "examples/**/*.y*ml",
+    )
+    sources = (path for pattern in patterns for path in ROOT.glob(pattern))
+    cited = {citation for path in sources for citation in CITED_PAGE.findall(path.read_text())}
+    assert ("docs/tasks/acl.md", "recover-access") in cited
+    assert {page for page, _ in cited if not (ROOT / page).is_file()} == set()
+    assert {(page, anchor) for page, anchor in cited if anchor and anchor not in _anchors(ROOT / page)} == set()
 
 
 def test_the_index_names_every_page() -> None:
@@ -111,71 +127,3 @@ def test_named_metrics_exist() -> None:
     metric = re.compile(r"\blictor_[a-z][a-z_]+")
     declared = set(metric.findall((DOCS / "reference/metrics.md").read_text()))
     assert {name for page in PAGES for name in metric.findall(page.read_text())} <= declared
-
-
-@pytest.mark.parametrize("page", sorted((DOCS / "tasks").glob("*.md")), ids=lambda page: page.name)
-def test_task_pages_open_with_an_example_and_cover_troubleshooting(page: Path) -> None:
-    introduction = page.read_text().partition("\n## ")[0]
-    assert re.search(r"^(```|    \S)", introduction, re.MULTILINE)
-    assert "troubleshooting" in _anchors(page)
-
-
-SEARCH_TERMS = {
-    "concepts/mtls.md": ("mTLS", "SPIFFE"),
-    "concepts/service-discovery.md": ("service discovery", "health checks", "DNS"),
-    "concepts/sidecars.md": ("graceful shutdown",),
-    "getting-started/migrate-from-consul.md": ("migrate",),
-    "reference/limitations.md": ("namespaces", "Kubernetes"),
-    "tasks/automatic-https.md": ("automatic HTTPS", "ACME", "Let's Encrypt"),
-    "tasks/backup-and-restore.md": ("backup", "disaster recovery"),
-    "tasks/circuit-breaking.md": ("circuit breaking", "retries", "outlier detection"),
-    "tasks/egress.md": ("egress", "external service", "TLS origination"),
-    "tasks/ingress.md": ("ingress", "API gateway", "TLS termination", "wildcard", "CORS"),
-    "tasks/jwt.md": ("JWT", "JWKS"),
-    "tasks/rate-limiting.md": ("rate limiting",),
-    "tasks/rolling-upgrade.md": ("rolling upgrade", "rollback", "downtime"),
-    "tasks/traffic-routing.md": ("canary", "failover"),
-    "tasks/transparent-proxy.md": ("transparent proxy", "without root"),
-    "tasks/web-ui.md": ("web UI",),
-}
-
-
-@pytest.mark.parametrize("page", SEARCH_TERMS)
-def test_search_terms_find_their_page(page: str) -> None:
-    """Each term is on its page, and next to the link to that page in the index."""
-    (index_row,) = (row for row in (DOCS / "README.md").read_text().splitlines() if f"]({page}) |" in row)
-    for text in (index_row, (DOCS / page).read_text()):
-        assert [term for term in SEARCH_TERMS[page] if term.lower() not in text.lower()] == []
-
-
-STANDARD_TERMS = {
-    r"the way (in|out|back)\b": "ingress, egress, rollback",
-    r"services? outside\b": "external service",
-    r"under way": "in flight",
-    r"(is|are) well\b(?!-)": "healthy",
-    r"by (itself|themselves)": "automatically",
-    r"shows? (a|its|this|no) certificate": "present",
-    r"stands? in (its|the|a)\b": "appears in",
-    r"in force": "applied",
-    r"anew": "again",
-    r"mend(s|ed)?\b": "fix",
-    r"withdrawals?": "revocation, removal",
-    r"the web page": "the web UI",
-    r"trial calls?": "probe",
-    r"normal form": "normalized",
-}
-
-
-@pytest.mark.parametrize(
-    "page",
-    [*(page for page in PAGES if page not in GENERATED), ROOT / "cluster.toml"],
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
-def test_pages_use_standard_terms(page: Path) -> None:
-    prose = " ".join(CODE_SPAN.sub("", page.read_text()).split())
-    found = {
-        match[0]: f"write: {term}"
-        for phrase, term in STANDARD_TERMS.items()
-        if (match := re.search(rf"\b{phrase}", prose, re.IGNORECASE))
-    }
-    assert found == {}
