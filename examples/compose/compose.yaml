@@ -1,5 +1,5 @@
 # Two unmodified containers that call each other through the mesh. They have no network of their own: a sidecar on the
-# host attaches to each. See docs/tasks/containers.md.
+# host attaches to each. See docs/tasks/transparent-proxy.md#containers.
 #
 #     podman compose up -d        # or: docker compose up -d, with the sidecars run as root
 #     lictor services register -name api -id api-1 -port 8080

@@ -1,4 +1,4 @@
-# The README's echo client, as a Job. docs/tasks/kubernetes-mesh.md creates the ConfigMap and applies this file.
+# The README's echo client, as a Job. docs/tasks/kubernetes.md creates the ConfigMap and applies this file.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: echo-client}

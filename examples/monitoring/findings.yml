@@ -308,7 +308,7 @@ groups:
         expr: 'lictor_finding{code="pod-without-sidecar", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<instance> has no sidecar, so it is outside the mesh", action: "lictor status shows the details; in Kubernetes: annotate its pod template with consul.hashicorp.com/connect-inject: \"true\"; see docs/tasks/kubernetes-mesh.md. To call it without a sidecar, add {{ $labels.service }} to a terminating-gateway entry"}
+        annotations: {summary: "<instance> has no sidecar, so it is outside the mesh", action: "lictor status shows the details; in Kubernetes: annotate its pod template with consul.hashicorp.com/connect-inject: \"true\"; see docs/tasks/kubernetes.md#add-pods-to-the-mesh. To call it without a sidecar, add {{ $labels.service }} to a terminating-gateway entry"}
       - alert: LictorFindingTerminatingGatewayDown
         expr: 'lictor_finding{code="terminating-gateway-down", severity="problem"}'
         for: 1m
@@ -523,7 +523,7 @@ groups:
         expr: 'lictor_finding{code="jwt-rejected", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.service }} rejects requests from <source>: <reason>", action: "lictor status shows the details; send a valid JWT with each request; see docs/tasks/jwt.md"}
+        annotations: {summary: "{{ $labels.service }} rejects requests from <source>: <reason>", action: "lictor status shows the details; send a valid JWT with each request; see docs/tasks/authentication.md#jwt-authentication"}
       - alert: LictorFindingRateLimited
         expr: 'lictor_finding{code="rate-limited", severity="problem"}'
         for: 1m
@@ -638,12 +638,12 @@ groups:
         expr: 'lictor_finding{code="port-undeclared", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "connections from <dialers> to {{ $labels.service }} are refused at port numbers that it does not declare: <numbers>", action: "lictor status shows the details; add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md"}
+        annotations: {summary: "connections from <dialers> to {{ $labels.service }} are refused at port numbers that it does not declare: <numbers>", action: "lictor status shows the details; add them to the Ports of its registration, or correct the callers; see docs/tasks/services.md#serve-several-ports"}
       - alert: LictorFindingEgressBlocked
         expr: 'lictor_finding{code="egress-blocked", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "connections from <source> to <destinations> were blocked: <reason>", action: "lictor status shows the details; to allow them, define an external service for each destination; see docs/tasks/egress-control.md"}
+        annotations: {summary: "connections from <source> to <destinations> were blocked: <reason>", action: "lictor status shows the details; to allow them, define an external service for each destination; see docs/tasks/egress.md#allow-only-known-hosts"}
       - alert: LictorFindingHeaderLimit
         expr: 'lictor_finding{code="header-limit", severity="problem"}'
         for: 1m

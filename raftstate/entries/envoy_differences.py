@@ -120,7 +120,7 @@ class Difference(Enum):
     APP_ERRORS = (
         "the application's own 5xx responses",
         "ejects the instance after five in a row, if others do better",
-        "[judges each instance alone](../tasks/envoy.md#ejection)",
+        "[judges each instance alone](../reference/envoy.md#ejection)",
     )
     EARLY_RESPONSE = (
         "a response before the end of an HTTP/1.1 upload",

@@ -132,7 +132,7 @@ def test_the_mesh_entry_must_allow_permissive_mode(mesh: PermissiveHost) -> None
 
 
 def test_the_first_example_of_the_manual_applies(mesh: PermissiveHost) -> None:
-    page = (Path(__file__).parents[2] / "docs/tasks/permissive-mtls.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/tasks/services.md").read_text()
     (example,) = re.findall(r"<<'END'\n(.*?)END\n", page, re.S)
     mesh.allow(False)
     assert "Applied" in mesh.host.run(*LICTOR, "apply", "-f", "-", env=environment(), input=example).stdout

@@ -64,7 +64,7 @@ def _deploy(site: Site) -> None:
 def installed(kubernetes: Cluster) -> Site:
     site = Site(kubernetes)
     site.sh(f"lictor setup server -bind {HOST_IP}")
-    installation, _ = manual("tasks/kubernetes.md")
+    installation, *_ = manual("tasks/kubernetes.md")
     assert "1 server, 2 client agents" in site.sh(installation)
     site.sh(f"lictor kubernetes setup -cluster prod -namespaces shop {PINS}")
     site.wait_for_injector()
@@ -73,7 +73,7 @@ def installed(kubernetes: Cluster) -> Site:
 
 
 def test_the_readme_example_runs_in_both_directions_by_the_manual(site: Site) -> None:
-    server_in_pod, client_on_host, reverse = manual("tasks/kubernetes-mesh.md")
+    _, server_in_pod, client_on_host, reverse, _ = manual("tasks/kubernetes.md")
     site.sh(server_in_pod)
     assert HELLO.format(8080) in wait_for(lambda: site.sh(client_on_host), "the client")
     assert [row["Meta"]["k8s-namespace"] for row in site.instances("echo-server_shop")] == ["shop"]
@@ -460,7 +460,7 @@ def test_1000_services_cost_no_write_while_idle_and_two_for_a_change(site: Site)
         changed, after = site.synced_rows().items() - rows.items(), site.writes()
         return after[0] - writes[0], after[1] - writes[1], len(changed)
 
-    installation, _ = manual("tasks/kubernetes.md")
+    installation, *_ = manual("tasks/kubernetes.md")
     site.sh(
         installation.replace("namespace shop", "namespace fleet")
         .replace("shop", "shop,fleet")
@@ -487,7 +487,7 @@ def test_the_manual_removes_the_cluster(site: Site) -> None:
     """This test must be the last."""
     site.kubectl("delete", "deployments,jobs,pods", "--all")
     wait_for(lambda: not any(row["Routes"] for row in site.api("internal/service-virtual-ips")), "no ClusterIPs")
-    _, removal = manual("tasks/kubernetes.md")
+    *_, removal = manual("tasks/kubernetes.md")
     site.sh(removal)
     assert [row["Node"] for row in site.api("catalog/nodes")] == ["host-1"]
     assert [row for row in site.api("acl/tokens") if "host-1" not in row["Description"] and row["Local"]] == []

@@ -81,7 +81,7 @@ With -transparent, -container or -netns, the app needs no upstreams: it calls NA
 its network traffic goes through the sidecar, which needs no root (docs/tasks/transparent-proxy.md).
 
 With -all, or -sidecar-for repeated, one process runs several registered sidecars, each with its own identity and
-ACL token (docs/tasks/shared-proxy.md).
+ACL token (docs/tasks/services.md#share-one-proxy-between-services).
 """
 
 commands = Commands()

@@ -64,14 +64,15 @@ def plan_egress(api: Api, seen: MeshSeen, since: float, gateway: str, *, applies
         skipped = f"skipped {name_list(sorted(set(learned.unreadable)))}: " if applies else ""
         plan.notes.append(
             f"{skipped}the ACL tokens of {name_list(sorted(narrow))} need service:read on each new external service, "
-            "or their calls to it are blocked; see docs/tasks/egress-control.md."
+            "or their calls to it are blocked; see docs/reference/egress.md#egress-control."
         )
     plan.notes += (
-        f"{service} was not linked to a gateway, because {reason}; see docs/tasks/egress-control.md."
+        f"{service} was not linked to a gateway, because {reason}; see docs/reference/egress.md#egress-control."
         for service, reason in learned.diverted.items()
     )
     if learned.skipped:
-        plan.notes.append(f"no entry can describe {name_list(learned.skipped)}; see docs/tasks/egress-control.md.")
+        skipped = name_list(learned.skipped)
+        plan.notes.append(f"no entry can describe {skipped}; see docs/reference/egress.md#egress-control.")
     if (KIND_TERMINATING_GATEWAY, name) not in learned.entries:
         return plan
     if not gateway and len(known) > 1:

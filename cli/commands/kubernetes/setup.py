@@ -51,7 +51,7 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
     if methods.get(name, description) != description:
         raise CliError(
             f"the name {cluster} belongs to another Kubernetes cluster: choose another. If that cluster is gone, "
-            "remove it first; see docs/tasks/kubernetes.md"
+            "remove it first; see docs/tasks/kubernetes.md#remove-a-cluster"
         )
     if other := next((key for key, text in methods.items() if text == description and key != name), ""):
         raise CliError(f"this Kubernetes cluster is already set up, with the auth method {other}")

@@ -23,7 +23,7 @@ _ALTERNATIVES = {
     "envoy_cluster_json": "set Limits, PassiveHealthCheck or ConnectTimeoutMs in UpstreamConfig of service-defaults",
     "envoy_listener_json": "set the upstream's protocol, and write a service-router for routes and timeouts",
 }
-_NO_ALTERNATIVE = "see docs/tasks/envoy.md#settings"
+_NO_ALTERNATIVE = "see docs/reference/envoy.md#settings"
 
 
 def ignored_keys(config: object, *, is_upstream: bool = False) -> dict[str, str]:

@@ -46,7 +46,7 @@ CLUSTER_SETTINGS = NewDefault(
     "cluster-settings",
     "hosts keep the default policies, DNS domain and heartbeat timings that they copied when they joined, even after "
     "the servers' configuration changes",
-    "docs/tasks/settings.md#on-all-nodes",
+    "docs/tasks/hosts.md#change-a-setting-on-all-nodes",
     since="0.7.0",
     effect="A change in a server's configuration applies to all nodes, and hosts give up the values that an older "
     "release copied at their join.",
@@ -78,7 +78,7 @@ READ_ONLY_READS_ACLS = NewDefault(
     "read-only-reads-acls",
     "the policy builtin/global-read-only lacks acl:read, so its tokens cannot list policies and tokens as they can "
     "in Consul",
-    "docs/tasks/acl.md#built-in-policies",
+    "docs/reference/acl.md#built-in-policies",
     since="0.11.0",
     effect="`builtin/global-read-only` includes `acl:read`, as in Consul.",
 )

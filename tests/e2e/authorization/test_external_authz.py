@@ -34,7 +34,7 @@ PATIENT = "20s"
 RELEASE = threading.Event()
 """Ends the checks that hang."""
 ASKED: list[str] = []
-GUIDE = Path(__file__).parents[3] / "docs/tasks/external-authorization.md"
+GUIDE = Path(__file__).parents[3] / "docs/tasks/authentication.md"
 EDITS = {
     "default": {},
     "append": {"append": {"value": True}},
@@ -292,7 +292,7 @@ def test_a_plaintext_caller_is_authorized_without_an_identity(site: Site, kind: 
 
 def recipe(language: str) -> str:
     """Return a code block from the guide's section on OPA."""
-    section = GUIDE.read_text().partition("## Open Policy Agent")[2]
+    section = GUIDE.read_text().partition("### Open Policy Agent")[2]
     return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)[0]
 
 

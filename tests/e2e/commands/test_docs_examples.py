@@ -20,17 +20,20 @@ EXAMPLE = re.compile(
 )
 EXAMPLE_COUNTS = {
     "concepts/sidecars.md": 1,
-    "tasks/circuit-breaking.md": 2,
+    "reference/traffic-management.md": 1,
+    "tasks/authentication.md": 2,
+    "tasks/circuit-breaking.md": 4,
     "tasks/egress.md": 3,
-    "tasks/fault-injection.md": 2,
+    "tasks/fault-injection.md": 3,
     "tasks/intentions.md": 2,
-    "tasks/jwt.md": 2,
-    "tasks/load-balancing.md": 2,
-    "tasks/rate-limiting.md": 2,
-    "tasks/traffic-mirroring.md": 1,
-    "tasks/traffic-routing.md": 4,
+    "tasks/traffic-routing.md": 6,
 }
 """The minimum number of configuration examples on each page, so that a change of markup cannot hide them."""
+EXAMPLES_END = {
+    "tasks/authentication.md": "## Forward authentication",  # the rest needs an authorization server
+    "tasks/egress.md": "## Allow only known hosts",  # the rest replaces the shared cluster's mesh entry
+}
+"""The heading from which a page's examples are not written."""
 DEPENDENT_KINDS = (
     "request-tests",
     "request-limits",
@@ -54,7 +57,10 @@ def empty(lictor: Mesh) -> Iterator[Mesh]:
 
 def write_examples(mesh: Mesh, page: str, directory: Path, *apply_flags: str) -> int:
     """Write a page's configuration examples in order, and return their number."""
-    examples = list(EXAMPLE.finditer((DOCS / page).read_text()))
+    text = (DOCS / page).read_text()
+    if page in EXAMPLES_END:
+        text = text[: text.index(EXAMPLES_END[page])]
+    examples = list(EXAMPLE.finditer(text))
     file = directory / "example.hcl"
     for example in examples:
         file.write_text(example["entry"] or example["file"] or example["heredoc"])

@@ -1,6 +1,6 @@
 """One table of scenarios that runs against the built-in sidecar and Envoy, so that they cannot drift apart.
 
-A deliberate difference is written with `differs`, and listed in docs/tasks/envoy.md.
+A deliberate difference is written with `differs`, and listed in docs/reference/envoy-differences.md.
 """
 
 from __future__ import annotations

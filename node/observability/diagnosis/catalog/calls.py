@@ -135,8 +135,9 @@ CALLS_AUDITED = Code(
 JWT_REJECTED = Code(
     "jwt-rejected", "denied", REFUSED,
     "{service} rejects requests from {source}: {reason}",
-    "send a valid JWT with each request; see docs/tasks/jwt.md",
-    {Case.NO_KEYS: "fix the jwt-provider that lictor status reports; see docs/tasks/jwt.md"}, why="token",
+    "send a valid JWT with each request; see docs/tasks/authentication.md#jwt-authentication",
+    {Case.NO_KEYS: "fix the jwt-provider that lictor status reports; see docs/tasks/authentication.md"},
+    why="token",
 )
 RATE_LIMITED = Code("rate-limited", "limited", WARNING, "{reason}", cases=RAISE_LIMIT, is_deliberate=True)
 CIRCUIT_BREAKER = Code(
@@ -266,7 +267,7 @@ MIRROR_UNREACHABLE = Code(
 )
 _ALLOW_EGRESS = {
     Case.MESH_ONLY: "to allow them, define an external service for each destination; see "
-    "docs/tasks/egress-control.md",
+    "docs/tasks/egress.md#allow-only-known-hosts",
     Case.LOCAL_HOST: "if the app has its own network namespace, list the port in the sidecar's -pass flag "
     "(the agent's port only if ACLs are enabled, or the app can rewrite its own intentions); with "
     "redirect-traffic, call a service's virtual address instead of the sidecar's or the agent's port",
@@ -307,10 +308,11 @@ EGRESS_FAILED = Code(
 PORT_UNDECLARED = Code(
     "port-undeclared", "port", REFUSED,
     "connections from {dialers} to {service} are refused at port numbers that it does not declare: {numbers}",
-    "add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md",
+    "add them to the Ports of its registration, or correct the callers; see "
+    "docs/tasks/services.md#serve-several-ports",
     {
         Case.ADDRESS: "add them to the Ports of its registration, unless another program should accept "
-        "connections at {targets}; see docs/tasks/named-ports.md"
+        "connections at {targets}; see docs/tasks/services.md#serve-several-ports"
     },
 )
 PORT_OUTSIDE_MESH = Code(
@@ -332,7 +334,8 @@ PORT_NAME_UNKNOWN = Code(
 PORTS_MERGED = Code(
     "ports-merged", "port", WARNING,
     "{service} has one port, which gets the connections from {dialers} to all of these numbers: {numbers}",
-    "if it listens on several, declare them as the Ports of its registration; see docs/tasks/named-ports.md",
+    "if it listens on several, declare them as the Ports of its registration; see "
+    "docs/tasks/services.md#serve-several-ports",
 )
 UDP_DROPPED = Code(
     "udp-dropped", "egress", WARNING, "UDP datagrams from {source} to {target} are dropped in its private network",

@@ -155,7 +155,8 @@ SYNC_DOWN = Code(
 )
 SYNC_INCOMPLETE = Code(
     "kubernetes-sync-incomplete", "warning", WARNING,
-    "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/tasks/kubernetes.md",
+    "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see "
+    "docs/reference/kubernetes.md#catalog-sync",
 )
 SERVICE_NOT_ROUTED = Code(
     "kubernetes-service-not-routed", "warning", DEGRADED,
@@ -172,7 +173,8 @@ INJECTOR_DOWN = Code(
 )
 INJECT = (
     'in Kubernetes: annotate its pod template with consul.hashicorp.com/connect-inject: "true"; see '
-    "docs/tasks/kubernetes-mesh.md. To call it without a sidecar, add {service} to a terminating-gateway entry"
+    "docs/tasks/kubernetes.md#add-pods-to-the-mesh. To call it without a sidecar, add {service} to a "
+    "terminating-gateway entry"
 )
 POD_WITHOUT_SIDECAR = Code(
     "pod-without-sidecar", "outside", STOPPED, "{instance} has no sidecar, so it is outside the mesh", INJECT
@@ -180,11 +182,12 @@ POD_WITHOUT_SIDECAR = Code(
 POD_DIALED_DIRECTLY = Code(
     "pod-dialed-directly", "warning", WARNING,
     "{source} connects to {targets} without mTLS, which the sidecar of {pods} rejects unless the port is excluded",
-    "set TransparentProxy.DialedDirectly in the service-defaults of {service}; see docs/tasks/transparent-proxy.md",
+    "set TransparentProxy.DialedDirectly in the service-defaults of {service}; see "
+    "docs/tasks/transparent-proxy.md#call-an-instance-by-its-address",
 )
 _ADMIT = (
     'Until then, admit callers without mTLS or intentions: set MutualTLSMode = "permissive" in the service-defaults '
-    "of {service}; see docs/tasks/permissive-mtls.md"
+    "of {service}; see docs/tasks/services.md#keep-plaintext-callers-working"
 )
 CALLER_WITHOUT_SIDECAR = Code(
     "caller-without-sidecar", "warning", WARNING,

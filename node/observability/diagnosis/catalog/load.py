@@ -25,5 +25,6 @@ CALLER_THROTTLED = Code(
     "overload",
     WARNING,
     "{node} has throttled {caller} in the last {duration}: {effect}",
-    "make that client send fewer or smaller requests (docs/tasks/overload.md), and " + _CALLERS,
+    "make that client send fewer or smaller requests (docs/tasks/troubleshooting.md#find-a-costly-caller), "
+    "and " + _CALLERS,
 )

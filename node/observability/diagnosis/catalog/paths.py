@@ -41,7 +41,7 @@ NOT_REGISTERED = Code(
     "not-registered", "not-registered", STOPPED,
     "{service} is not registered: the catalog has no instance of it",
     "{suggestion}" + _REGISTER,
-    {Case.HOSTNAME: "if it is a hostname, no Destination matches it: see docs/tasks/egress-control.md. Otherwise, "
+    {Case.HOSTNAME: "if it is a hostname, no Destination matches it: see docs/tasks/egress.md. Otherwise, "
      + _REGISTER,
      Case.KUBERNETES: "{suggestion}if it runs in Kubernetes, look for its pods with kubectl get pods -A: write it "
      "as NAMESPACE/NAME, and check that its pods have sidecars. Otherwise, " + _REGISTER,

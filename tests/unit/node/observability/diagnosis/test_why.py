@@ -144,7 +144,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "token",
         _rejected("token", "its token has expired."),
         "api rejects requests from web: its token has expired",
-        "docs/tasks/jwt.md",
+        "docs/tasks/authentication.md#jwt-authentication",
     ),
     (
         "token",
