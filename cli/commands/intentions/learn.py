@@ -173,7 +173,7 @@ def _action(row: Row, width: int) -> str:
     text = f"{first['Action']} {_requests_of(first)}".strip()
     others = f" +{len(permissions) - 1}" if len(permissions) > 1 else ""
     room = width - len(others)
-    return (text if len(text) <= room else f"{text[: room - 1]}…") + others
+    return (text if len(text) <= room else f"{text[: room - 3]}...") + others
 
 
 def _requests_of(permission: Mapping[str, Any]) -> str:

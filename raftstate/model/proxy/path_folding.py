@@ -23,6 +23,9 @@ NAME_USES_MIN = 4
 """A value that precedes or follows this many others may be a name, even if IDs occur at the same position."""
 SIBLINGS_MIN = 3
 """The values that are needed at a position that other operations have shown to be variable."""
+OPERATIONS_MIN = 16
+OPERATION_DEPTHS_MIN = 3
+"""Two adjacent positions are a name if this many operations, of this many depths, follow several of their values."""
 
 Parts = tuple[str, ...]
 """A method, followed by a path's segments. A suffix such as ``:cancel`` is a part of its own."""
@@ -96,6 +99,48 @@ def folds_by_siblings(used_once: Mapping[Parts, bool]) -> list[Fold]:
             if parts[1:position] in prefixes:
                 groups.setdefault(folded_at(parts, [position]), []).append(once)
     return [Fold(pattern, len(uses)) for pattern, uses in groups.items() if len(uses) >= SIBLINGS_MIN and any(uses)]
+
+
+def prefixes_of_names(rows: Sequence[Parts], at: int = 1) -> Iterator[Parts]:
+    """Yield the beginnings of paths that a name of two parts follows, as in ``/repos/OWNER/REPOSITORY/issues``.
+
+    Each owner has few repositories and each repository few calls. So the other searches would keep the owner, and
+    take the operation for an ID. The ``rows`` agree before the position ``at``.
+    """
+    operations: dict[Parts, set[Parts]] = {}
+    groups: dict[str, list[Parts]] = {}
+    for parts in rows:
+        if len(parts) > at + 2:
+            operations.setdefault((parts[0], *parts[at + 2 :]), set()).add(parts[at : at + 2])
+            groups.setdefault(parts[at], []).append(parts)
+    if _precedes_names(operations):
+        yield rows[0][1:at]
+        return
+    for group in groups.values():
+        if len(group) >= OPERATIONS_MIN:
+            yield from prefixes_of_names(group, at + 1)
+
+
+def by_operation(rows: Iterable[Parts], prefixes: Set[Parts]) -> dict[Parts, list[Parts]]:
+    """Group the rows that differ only in the name after one of the `prefixes_of_names`. The others stay alone."""
+    positions = sorted({len(prefix) + 1 for prefix in prefixes})
+    groups: dict[Parts, list[Parts]] = {}
+    for parts in rows:
+        at = next((at for at in positions if len(parts) > at + 2 and parts[1:at] in prefixes), 0)
+        groups.setdefault(folded_at(parts, (at, at + 1)) if at else parts, []).append(parts)
+    return groups
+
+
+def _precedes_names(operations: Mapping[Parts, Set[Parts]]) -> bool:
+    shared = {key: names for key, names in operations.items() if (ANY, ANY) in names or _varies(names, SIBLINGS_MIN)}
+    if len(shared) < OPERATIONS_MIN or len(set(map(len, shared))) < OPERATION_DEPTHS_MIN:
+        return False
+    names = {name for group in shared.values() for name in group}
+    return (ANY, ANY) in names or _varies(names, SINGLE_USES_MIN)
+
+
+def _varies(names: Set[Parts], values_min: int) -> bool:
+    return len(names) >= values_min and all(len(set(column)) >= values_min for column in zip(*names, strict=True))
 
 
 def _best_first(folds: Iterable[Fold]) -> list[Fold]:

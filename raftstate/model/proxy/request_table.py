@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from raftstate.model.proxy.path_folding import (
     Fold,
     Parts,
+    by_operation,
     folded_at,
     folded_positions,
     folds_by_siblings,
@@ -15,6 +16,7 @@ from raftstate.model.proxy.path_folding import (
     folds_by_width,
     parts_of,
     path_of,
+    prefixes_of_names,
 )
 from raftstate.model.proxy.path_patterns import ANY, folded_by_shape, is_pattern, may_fold
 from raftstate.model.proxy.path_secrets import without_secrets
@@ -158,11 +160,21 @@ class RequestTable:
         self._is_stuck = len(self._rows) >= ROWS_MAX
 
     def _folds_by_evidence(self) -> Iterator[list[Fold]]:
-        yield folds_by_single_uses(self._foldable())
+        rows = list(self._foldable())
+        if prefixes := set(prefixes_of_names(rows)):
+            yield [Fold(pattern, len(group)) for pattern, group in by_operation(rows, prefixes).items() if group[1:]]
+        yield folds_by_single_uses(self._operations(prefixes))
         yield self._wide_positions()
-        yield folds_by_siblings(self._foldable())
-        yield folds_by_single_uses(self._foldable(), VALUES_MIN)
-        yield folds_by_width(self._foldable(), VALUES_MIN)
+        yield folds_by_siblings(self._operations(prefixes))
+        yield folds_by_single_uses(self._operations(prefixes), VALUES_MIN)
+        yield folds_by_width(self._operations(prefixes), VALUES_MIN)
+
+    def _operations(self, prefixes: set[Parts]) -> dict[Parts, bool]:
+        """Like `_foldable`, with the rows grouped `by_operation`."""
+        once = self._foldable()
+        if not prefixes:
+            return once
+        return {pattern: len(rows) == 1 and once[rows[0]] for pattern, rows in by_operation(once, prefixes).items()}
 
     def _fold_down(self, folds: Iterable[Fold], rows_wanted: int) -> None:
         """Apply only as many of the first ``folds`` as are needed."""

@@ -107,6 +107,15 @@ def test_a_full_table_folds_even_values_that_recur() -> None:
     assert texts(rows) == {"/status", "/users/{any}"}
 
 
+def test_a_full_table_folds_owners_and_repositories_and_keeps_the_operations() -> None:
+    rng = Random(0)
+    owners = words(8)
+    repositories = words(16, 1)
+    operations = [name + rest for name in words(50, 2) for rest in ("", "/list", "/list/all")]
+    rows = recorded(f"/repos/{rng.choice(owners)}/{rng.choice(repositories)}/{item}" for item in operations * 12)
+    assert {text.split("/", 4)[4] for text in texts(rows)} == set(operations)
+
+
 def test_grpc_methods_are_never_folded() -> None:
     methods = [f"/shop.v1.Shop/Get{name}" for name in words(ROWS_MAX + 10)]
     assert texts(summarize_requests([recorded(methods[:40], "POST")])) == set(methods[:40])
