@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -26,19 +26,24 @@ from raftstate.model.values.times import format_time
 from raftstate.model.wire import from_fields_of
 
 
-def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
-    """Return the body of ``/v1/mesh/traffic``.
-
-    ``reports`` is by node; ``silent`` lists nodes with no recent report.
-
-
-    """
+def traffic_pairs(reports: Sequence[tuple[str, AgentTraffic]]) -> Iterator[dict[str, Any]]:
+    """Yield the ``Pairs`` of ``/v1/mesh/traffic``."""
     pairs = pairs_by_key([report for _, report in reports])
     failed_on = {_last_failure(row): node for node, report in reports for row in report.pairs if row.failed_by}
+    return (_pair(rows) | _failed_on(rows, failed_on) for _, rows in sorted(pairs.items()))
+
+
+def traffic_of(
+    reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str], pairs: Iterable[dict[str, Any]] | None = None
+) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/traffic``.
+
+    ``reports`` is by node; ``silent`` lists nodes with no recent report. ``pairs``: the `traffic_pairs`, if known.
+    """
     proxies = [_proxy_state(node, sidecar) for node, report in reports for sidecar in report.sidecars]
     proxies.sort(key=lambda proxy: (proxy.service, proxy.instance, proxy.node))
     return {
-        "Pairs": [_pair(rows) | _failed_on(rows, failed_on) for _, rows in sorted(pairs.items())],
+        "Pairs": list(traffic_pairs(reports) if pairs is None else pairs),
         "Sidecars": list(msgspec.to_builtins(proxies, enc_hook=time_text)),
         "Silent": sorted(silent),
         "Egress": _egress_rows(reports),

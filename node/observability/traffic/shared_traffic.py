@@ -23,7 +23,7 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
         since |= {node + suffix: started for node, started in seen["Since"].items()}
         silent += (node + suffix for node in seen["Silent"])
         uncounted.update(seen.get("Uncounted", ()))
-    rows = (_combined_pair(rows) for _, rows in sorted(pairs.items()))
+    rows = (_combined_pair(pairs.pop(key)) for key in sorted(pairs))
     egress = [row for seen in (own, *others.values()) for row in seen.get("Egress", ())]
     return {"Pairs": rows, "Since": since, "Silent": silent, "Uncounted": sorted(uncounted), "Egress": egress}
 

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +62,7 @@ from node.observability.traffic.breakdown import (
 )
 from node.observability.traffic.call_memory import PAGE_ROWS, known_since
 from node.observability.traffic.history import History, HistoryPart, ServiceHistory, service_history
-from node.observability.traffic.merge import seen_of, service_latencies, traffic_of
+from node.observability.traffic.merge import seen_of, service_latencies, traffic_of, traffic_pairs
 from node.observability.traffic.route_traffic import routes_by_gateway
 from node.observability.traffic.uncounted import UncountedCaller, uncounted_callers
 from node.server.traffic.call_evidence import cluster_created_at, evidence_of
@@ -93,6 +94,8 @@ PENDING_INTERVALS = 2
 """The report intervals that pass before every proxy has reported on a newly watched service."""
 AGENTS_MAX = 20_000
 PEER_TIMEOUT_S = 2.0
+GATHERED_PAIRS_MAX = 256
+"""In one step of the event loop."""
 PAGE_S_MAX = 1.0
 """A busy server ends a page of calls early, so that its caller does not time out."""
 CACHE_TTL_S = 0.8
@@ -364,11 +367,10 @@ class MeshTraffic:
 
     async def _gather(self) -> None:
         request = GetTraffic(own=True, breakdowns=self._requested.names(self._now()))
-        requests = [self._query_server(*server, request, list[_Row]) for server in self._other_servers()]
-        responses = await asyncio.gather(*requests)
+        responses = await asyncio.gather(*(self._rows_of(server, request) for server in self._other_servers()))
         started_at = self._now()
         latest: dict[str, _Row] = {}
-        for row in self._local_rows() + [row for rows in responses for row in rows or ()]:
+        for row in self._local_rows() + [row for rows in responses for row in rows]:
             # An agent that has changed servers has a report on both; use the newer one.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
@@ -380,15 +382,31 @@ class MeshTraffic:
         reports = [
             (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
         ]
+        pairs: list[dict[str, Any]] = []
+        for batch in batched(traffic_pairs(reports), GATHERED_PAIRS_MAX, strict=False):
+            if pairs:
+                await pause()
+            pairs += batch
         self._latest = reports, set(self._agents()) - recent
         self._reported_at = {node: started_at - row.age_s for node, row in latest.items()}
-        self._cached_traffic = traffic_of(*self._latest)
+        self._cached_traffic = traffic_of(*self._latest, pairs)
         self._cached_by_service = {
             "Latencies": service_latencies([report for _, report in reports]),
             "KubernetesServices": await kubernetes_services((report for _, report in reports), self._pod_identities),
         }
         now = self._now()
         self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
+
+    async def _rows_of(self, server: tuple[str, str], request: GetTraffic) -> list[_Row]:
+        """Return another server's reports; none if it is unreachable. Each may have thousands of requests."""
+        rows = []
+        for data in await self._query_server(*server, request, list[msgspec.Raw]) or ():
+            try:
+                rows.append(read(data, _Row))
+            except BadRequest as error:
+                log.debug("server: %s has sent an invalid report: %s", server[0], error)
+            await pause()
+        return rows
 
     async def record_calls(self, rpc: ReportCalls) -> None:
         """Record tapped calls from an agent."""

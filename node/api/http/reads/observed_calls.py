@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Iterator
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from node.api.http.reads.shared_datacenters import SharedResults, read_shared
@@ -22,13 +23,22 @@ async def observed_calls(ctx: Context, *, shared: bool, unfolded: bool) -> bytes
     request = GetObservedCalls(("", ""), unfolded)
     body = await _all_pages(ctx, request)
     others = await _of_other_datacenters(ctx, request) if shared else SharedResults[Any]()
+    for item in (body, *others.results.values()):
+        item["Pairs"] = _drained(deque(item["Pairs"]))
     if others.results:
         body = combined_seen(body, others.results)
-    pairs = []
-    for pair in body["Pairs"]:
-        pairs.append(msgspec.Raw(to_json(pair)))
+    pieces = [b'{"Pairs":[']
+    for pair in body.pop("Pairs"):
+        pieces += (b",", to_json(pair)) if len(pieces) > 1 else (to_json(pair),)
         await pause()
-    return to_json(body | {"Pairs": pairs, "Unchecked": others.unchecked})
+    rest = to_json(body | {"Unchecked": others.unchecked})
+    return b"".join((*pieces, b"],", rest.removeprefix(b"{")))
+
+
+def _drained[T](items: deque[T]) -> Iterator[T]:
+    """Let go of one item at a time, because freeing all at once would stall the node too."""
+    while items:
+        yield items.popleft()
 
 
 async def _of_other_datacenters(ctx: Context, request: GetObservedCalls) -> SharedResults[Any]:
