@@ -33,6 +33,7 @@ def read_results(root: Path) -> dict[str, Result]:
 def render(root: Path, published: Mapping[str, Result]) -> dict[Path, str]:
     """Return the content that each generated file should have. Raises MissingFigure."""
     parts = {name: _section(name, result) for name, result in published.items()}
+    parts["comparisons"] = summary.wins_and_losses(published)
     parts["summary"] = _bullets(summary.page_sentences(published))
     parts["precision"] = _wrapped(summary.precision(published))
     headlines = summary.headlines(published)

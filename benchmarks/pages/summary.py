@@ -99,9 +99,9 @@ PROXIES = [
     Comparison("CPU per new TCP connection", "Envoy", "tcp_proxy", "connections", "lictor", "envoy", CPU),
     Comparison("CPU for a bulk transfer", "Envoy", "tcp_proxy", "bulk", "lictor", "envoy", CPU),
     Comparison("Slow calls if one of two instances is slow", "Envoy", "bad_instances", "one_slow, %", "lictor",
-               "least-request", floor=1),
+               "least-request", floor=1, unit="%"),
     Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
-               "lictor", "envoy", floor=1),
+               "lictor", "envoy", floor=1, unit="%"),
     Comparison("Failed small calls if large packets are dropped", "Envoy", "stalls",
                "large_packets: failed small calls of 200", "lictor", "envoy", floor=FEW_CALLS,
                sentence=_PACKETS + _SHARED),
@@ -126,9 +126,9 @@ SERVERS = [
     WRITES._replace(label="99th percentile of registrations", row="register:64", measure=P99,
                     sentence=_REGISTRATIONS),
     Comparison("CPU to list 2,000 instances for 50 clients", "Consul", "large_requests", "wide", "Lictor CPU ms",
-               "Consul CPU ms"),
+               "Consul CPU ms", unit="ms"),
     Comparison("Latency beside clients that list 2,000 instances", "Consul", "overload", "wide",
-               "Lictor p99 ms, agents", "Consul p99 ms, agents"),
+               "Lictor p99 ms, agents", "Consul p99 ms, agents", unit="ms"),
     Comparison("CPU to write one configuration entry", "Consul", "bulk", "resolver", "Lictor usual", "Consul usual",
                CPU, sentence=_ENTRY_WRITE),
     Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
@@ -191,6 +191,32 @@ def readme_table(sentences: list[Sentence]) -> str:
     """Return the headlines as a table, without their intervals."""
     rows = (f"| {one.title} | {' | '.join(one.row)} |" for one in sentences)
     return "\n".join(["| | Measure | Result |", "|---|---|---|", *rows])
+
+
+def wins_and_losses(published: Results) -> str:
+    """Return a table of all comparisons, from Lictor's best result to its worst."""
+    rows = (_comparison_row(one, published) for one in _ranked([*PROXIES, *SERVERS], published))
+    return "\n".join(["| | Measure | Peer | Lictor against the peer | Release |", "|---|---|---|---|---|", *rows])
+
+
+def _comparison_row(one: Comparison, published: Results) -> str:
+    result = published[one.benchmark]
+    if one.measure:
+        ratio = one.ratio(published)
+        figures = f"{ratio.value:.2f} times {ratio.interval}"
+    else:
+        figures = " against ".join(one.amounts(published))
+    release = f"{result.release}, on a busy machine" if result.was_busy else result.release
+    cells = [_verdict(one.advantage(published)), one.label, _peer(result, one.peer), figures, release]
+    return f"| {' | '.join(cells)} |"
+
+
+def _verdict(advantage: float) -> str:
+    if advantage > 1:
+        return "win"
+    if advantage < 1:
+        return "**loss**"
+    return NO_DIFFERENCE
 
 
 def page_sentences(published: Results) -> list[str]:

@@ -114,6 +114,19 @@ def test_the_summary_has_the_worst_result() -> None:
 
 
 @pytest.mark.parametrize(
+    ("value", "place", "verdict"), [(0.001, 0, "win"), (1.04, None, "no clear difference"), (900, -1, "**loss**")]
+)
+def test_the_table_ranks_wins_and_losses(value: float, place: int | None, verdict: str) -> None:
+    published = published_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", value)})
+    rows = summary.wins_and_losses(published).splitlines()[2:]
+    (row,) = (row for row in rows if "CPU for a bulk transfer" in row)
+    assert len(rows) == len(summary.PROXIES) + len(summary.SERVERS)
+    assert row.startswith(f"| {verdict} | CPU for a bulk transfer | Envoy")
+    assert f"| {value:.2f} times (" in row
+    assert place is None or rows[place] == row
+
+
+@pytest.mark.parametrize(
     ("value", "verdict"), [(1.04, "no clear difference (0.99 to 1.09)"), (2, "2.00 (1.95 to 2.05)")]
 )
 def test_a_chart_shows_the_interval(value: float, verdict: str) -> None:
