@@ -61,6 +61,7 @@ FILE_OR_HOST = re.compile(r".*\.(toml|key|pem|json|hcl|ya?ml|py|md|service|consu
 HEREDOC = re.compile(r"<<-?\s*'?(\w+)'?[^\n]*\n(.*?)^\1$", re.MULTILINE | re.DOTALL)
 
 OTHER_NAMES = {
+    "aiohttp": "Server.request_handler",
     "cloud APIs": "RequestExpired invalid_grant",
     "Compose": "container_name network_mode",
     "consul-esm": "critical_threshold enable_agentless external_node_meta https_ca_file node_reconnect_timeout "

@@ -1,4 +1,4 @@
-"""An example filter, written as CONTRIBUTING.md describes: it marks requests and responses, and rejects one path."""
+"""An example filter, written as docs/design/extending.md describes: it marks messages, and rejects one path."""
 
 from __future__ import annotations
 
