@@ -49,7 +49,8 @@ def simulate_plan(
     for number, part in enumerate(split.parts, 1):
         if progress is not None:
             progress.step = f"Simulating part {number} of {len(split.parts)}"
-        response = api.mesh.simulate({**simulation_of(split.changes_of(part), period_s), **fields})
+        request = {**simulation_of(split.changes_of(part), period_s), "Destinations": split.destinations_of(part)}
+        response = api.mesh.simulate({**request, **fields})
         rows = (row for row in response.json() if split.is_decided_by(part, row["Source"], row["Destination"]))
         effects.update((json.dumps(row), row) for row in rows)
         headers.update(response.headers)
@@ -64,6 +65,11 @@ def _size_of(changes: Iterable[Change]) -> int:
     return len(json.dumps(simulation_of(changes, 0.0)))
 
 
+def _names_of(change: Change) -> _Pair:
+    source, _, destination = change.row.name.partition(" => ")
+    return split_peer_reference(source)[1].partition(":")[0], destination.partition(":")[0]
+
+
 class PlanParts:
     """The parts of a plan. ``by_caller``: keep a caller's changes together, because its calls may arrive anywhere."""
 
@@ -72,8 +78,7 @@ class PlanParts:
         self._shared: list[Change] = []
         self._by_pair: dict[_Pair, list[Change]] = {}
         for change in changes:
-            source, _, destination = change.row.name.partition(" => ")
-            pair = self._pair_of(split_peer_reference(source)[1].partition(":")[0], destination.partition(":")[0])
+            pair = self._pair_of(*_names_of(change))
             if pair[1] == WILDCARD:
                 self._shared.append(change)
             else:
@@ -98,6 +103,13 @@ class PlanParts:
             size += sum(sizes.get(item, 0) for item in needed - part)
             part |= needed
         yield part
+        if part and not self._by_caller:
+            yield set()  # for the destinations that have no change of their own
+
+    def destinations_of(self, part: Set[_Pair]) -> list[str]:
+        """Return the services whose calls a part decides; none if those may be any."""
+        changes = (change for pair in part for change in self._by_pair.get(pair, ()))
+        return [] if self._by_caller else sorted({_names_of(change)[1] for change in changes})
 
     def changes_of(self, part: Set[_Pair]) -> list[Change]:
         """Return the changes to predict together."""

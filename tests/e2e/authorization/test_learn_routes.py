@@ -87,8 +87,11 @@ async def test_a_plan_may_be_larger_than_a_request(dc: Datacenter, tmp_path: Pat
     document = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
     assert len(document["Intentions"]) == 70, "the wildcard is not needed"
     del document["Intentions"][-1]["Permissions"][0]
+    remember(dc, "job", "db", "/")
     file = tmp_path / "plan.json"
     file.write_text(json.dumps(document))
     assert file.stat().st_size > 512 * 1024
-    output = await lictor(dc, "intentions", "simulate", "-prune", "-detailed-exitcode", str(file), code=2)
-    assert [line.split()[:3] for line in output.splitlines() if "=>" in line] == [["cut", "web-9", "api-1"]]
+    words = "-prune", "-default", "deny", "-detailed-exitcode", str(file)
+    output = await lictor(dc, "intentions", "simulate", *words, code=2)
+    rows = [line.split()[1:3] for line in output.splitlines() if line.startswith(("cut", "depends"))]
+    assert rows == [["web-9", "api-1"], ["job", "db"]]

@@ -84,6 +84,8 @@ class SimulateBody(Wire, frozen=True):
     """Only calls within this period count. By default, all that the servers remember."""
     ignore_audit: bool = False
     """Predict as if no service were in audit mode."""
+    destinations: tuple[str, ...] = ()
+    """If set, a change for all services is judged only for these. It is for the parts of a large plan."""
 
 
 class _Result(NamedTuple):
@@ -178,6 +180,8 @@ async def _predict(
         rules = proposal.rules(None, ctx.default_allow, default_allow)
         effects += await entry_effects(viewer, entries, rules, since, ignores_audit=body.ignore_audit)
     services = proposal.services if default_allow == ctx.default_allow else None
+    if services is None and body.destinations:
+        services = frozenset(body.destinations)
     if services is not None and not services:
         return _Result(effects, 0.0)
     before, after = proposal.rules(services, ctx.default_allow, default_allow)
@@ -193,11 +197,12 @@ async def _predict(
     )
     prediction = Prediction(before, after, evidence)
     pairs = await _affected(prediction, [pair for pair in known.pairs if viewer.sees(pair)])
-    by_request = {pair.destination for pair in pairs if prediction.needs_paths(pair.source, pair.destination)}
-    detailed = await calls_with_paths(ctx, origin, by_request)
-    hidden_paths.update(by_request - detailed.keys())
-    pairs = [pair for pair in pairs if pair.destination not in detailed]
-    pairs += (pair for rows in detailed.values() for pair in rows if viewer.sees(pair))
+    by_request = [pair for pair in pairs if prediction.needs_paths(pair.source, pair.destination)]
+    called = {pair.destination for pair in by_request}
+    detailed = await calls_with_paths(ctx, origin, called, {pair.source for pair in by_request})
+    hidden_paths.update(called - detailed.keys())
+    with_paths = {(pair.source, pair.destination): pair for rows in detailed.values() for pair in rows}
+    pairs = [with_paths.get((pair.source, pair.destination), pair) for pair in pairs]
     pairs.sort(key=lambda pair: (pair.source, pair.destination))
     open_pairs = set(known.open)
     found: dict[Effect, None] = {}

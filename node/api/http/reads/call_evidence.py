@@ -30,20 +30,21 @@ async def call_evidence(ctx: Context, services: Collection[str] | None, callers:
 
 
 async def calls_with_paths(
-    ctx: Context, origin: Context, services: Collection[str]
+    ctx: Context, origin: Context, services: Collection[str], sources: Collection[str] | None = None
 ) -> dict[str, list[RememberedPair]]:
     """Return the calls to those services whose paths the token may see. Raises NodeError.
 
-    ``origin``: the request's own context, whose permissions also apply.
+    ``origin``: the request's own context, whose permissions also apply. ``sources``: the only callers that matter.
     """
+    request = GetCallEvidence(tuple(services), paths=True, sources=None if sources is None else tuple(sources))
     if services and ctx.may_read("operator", "") and origin.may_read("operator", ""):
-        found = await _paths(ctx, GetCallEvidence(tuple(services), paths=True))
+        found = await _paths(ctx, request)
         if found is not None:
             return found
     calls: dict[str, list[RememberedPair]] = {}
     for service in services:
         if _may_write_intentions(ctx, service) and _may_write_intentions(origin, service):
-            found = await _paths(ctx, GetCallEvidence((service,), paths=True, as_owner=True))
+            found = await _paths(ctx, replace(request, services=(service,), as_owner=True))
             calls |= {} if found is None else {service: found[service]}
     return calls
 
@@ -52,7 +53,7 @@ async def _paths(ctx: Context, request: GetCallEvidence) -> dict[str, list[Remem
     """Read a few pairs at a time, because all their paths at once would stall the servers."""
     calls: dict[str, list[RememberedPair]] = {service: [] for service in request.services or ()}
     try:
-        listed = await _pairs(ctx, GetCallEvidence(request.services))
+        listed = await _pairs(ctx, GetCallEvidence(request.services, sources=request.sources))
         keys = sorted((pair.destination, pair.source) for pair in listed if pair.destination in calls)
         if len(keys) <= PAIRS_PER_READ:
             pairs = await _pairs(ctx, request)
