@@ -41,6 +41,24 @@ def related_entries(
     return {(row.kind, row.name): row.entry for row in _related_rows(table, _affected(table, changed), services)}
 
 
+def related_names(
+    store: Store, changed: Iterable[EntryKey], services: Iterable[str] = ()
+) -> tuple[set[str], set[str]]:
+    """Return the keys of the names that changes affect, and of all names whose entries are `related_entries`.
+
+    Both include names without an entry. Writing one would change the result too.
+    """
+    table = store.config_entries
+    changed = list(changed)
+    affected = _affected(table, changed) | {name_key(name) for _, name in changed}
+    services = list(services)
+    read = {*affected, *map(name_key, services), *_ALWAYS_RELATED}
+    for row in _related_rows(table, affected, services):
+        read.add(name_key(row.name))
+        read.update(map(name_key, references_in(row.kind, row.entry)))
+    return affected, read
+
+
 def _affected(table: ConfigEntries, changed: Iterable[EntryKey]) -> set[str]:
     """Return the keys of the changed names, and of all names whose entries refer to them."""
     changed = list(changed)

@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from node.backend.interface import OMITTED, QueryResult
+from node.backend.protocol.wire import QueryReply
+from node.backend.state_reads.replies import as_result
 from node.backend.state_reads.views import canonical
 from node.errors import BadRequest, NodeError
 from node.tasks import Tasks, wait_for_event
@@ -145,6 +147,13 @@ class QueryCache:
             return None
         existing[0].used_at = self._loop.time()
         return existing[0]
+
+    def refresh(self, replies: Mapping[str, QueryReply]) -> None:
+        """Store results that were read ahead, for those of their queries that are cached."""
+        for key, reply in replies.items():
+            if (existing := self._queries.get(key)) is not None:
+                query = existing[0]
+                query.store(as_result(reply, "stale", query.name))
 
     async def _run(self, key: str, query: CachedQuery) -> None:
         try:

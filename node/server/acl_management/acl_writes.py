@@ -24,6 +24,7 @@ from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import OpenSecrets, Outcome, WriteAcl
 from node.backend.protocol.wire import encode
+from node.backend.state_reads.read_ahead import ReadAhead, current_read_ahead
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.server.backend.token_secrets import TokenSecrets
@@ -113,6 +114,7 @@ class AclWrites:
         """Authorize and apply the write. Raises Refused (403)."""
         token = request.token
         command = decode_write(request, self._secrets)
+        ahead = ReadAhead()
         if isinstance(command, c.BootstrapACL):
             reset_index = await asyncio.to_thread(self._reset_index)
             command = c.BootstrapACL(command.token, reset_index)
@@ -120,7 +122,9 @@ class AclWrites:
             principal = await self._tokens.resolve(token)
             if missing := first_missing(principal, await required_permissions(command, self._stored)):
                 raise Refused(denial_message(principal, missing), http_status=403)
-        elif not await self._may_write(token):
+        elif await self._may_write(token):
+            ahead = ReadAhead.with_write(request.wanted)  # it may read tokens too
+        else:
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
             await self._validate(command)
@@ -129,10 +133,14 @@ class AclWrites:
                 await self._delete_tokens_in_primary(command.name)
             # A retry after a key rotation has another ciphertext, so the unsealed request identifies it.
             digest = request.digest or digest_of_request(request.command + request.secret.encode())
-            applied = await self._apply(command, request_id=with_digest(request.request_id, digest) or None)
+            with ahead:
+                applied = await self._apply(command, request_id=with_digest(request.request_id, digest) or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
-        return to_outcome(applied)
+        outcome = to_outcome(applied)
+        if ahead.encoded:
+            outcome["ahead"] = ahead.encoded
+        return outcome
 
     async def _delete_tokens_in_primary(self, method_name: str) -> None:
         """In a former primary, delete an auth method's global tokens, which the new primary stores now."""
@@ -183,6 +191,10 @@ async def write_acl(
 
     See `WriteAcl` for ``secret`` and ``digest``.
     """
-    return unwrap_outcome(
-        await call_operator(backend, encode_write(token, command, request_id or "", secret, digest))
-    )
+    request = encode_write(token, command, request_id or "", secret, digest)
+    if (ahead := current_read_ahead()) is not None:
+        request = replace(request, wanted=ahead.take_for_write())
+    outcome = await call_operator(backend, request)
+    if ahead is not None:
+        ahead.store(outcome.get("ahead", b""))
+    return unwrap_outcome(outcome)

@@ -82,7 +82,9 @@ def _acl_changes(command: c.Command) -> list[c.Command]:
 
 
 def _may_affect(change: c.Command, caller: Token | None) -> bool:
-    """Whether a change may alter the caller's permissions. Writing another token, the most frequent one, cannot."""
+    """Whether a change may alter the caller's permissions. Writing another token or a new policy cannot."""
+    if caller is not None and isinstance(change, c.UpsertPolicy) and change.cas_index == 0:
+        return bool(caller.roles) or change.policy.id in caller.policies  # an import may restore a deleted one
     if caller is None or not isinstance(change, c.UpsertToken):
         return True
     return change.token.accessor_id == caller.accessor_id

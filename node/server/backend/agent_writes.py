@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.protocol.wire import ApplyReply, ApplyRequest, TokenVersions, decode, encode
@@ -49,4 +50,4 @@ async def write_if_authorized(
     encoded = await write()
     if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
         return encoded
-    return encode(ApplyReply(reply.index, result_filter(reply.value)))
+    return encode(replace(reply, value=result_filter(reply.value)))

@@ -122,7 +122,8 @@ class ScratchBackend:
         encoded = msgspec.Raw(to_msgpack(command))
         try:
             if command.tag() in ADMITTED_TAGS:
-                encoded = await self._admission.admit(encoded)
+                async with self._admission.admitted(encoded) as admitted:
+                    return self._commit(admitted, request_id or "")
         except refusal.Refused as error:
             return Applied(0, None, Rejection(error.refusal.code, error.refusal.message, error.refusal.http_status))
         return self._commit(encoded, request_id or "")

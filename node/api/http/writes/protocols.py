@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
 from node.backend.new_defaults import has_default
+from node.backend.state_reads.read_ahead import Query
 from raftstate.entries import INTENTIONS, KINDS, BadEntry
 from raftstate.entries.affected import references_in
 from raftstate.entries.any_case import AnyCaseEntries
@@ -44,12 +45,17 @@ Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 
 async def validate_protocols(ctx: Context, *changes: Any) -> None:
     """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
-    if not any(map(_can_violate, changes)):
+    if not any(map(can_violate, changes)):
         return
     changes = tuple([await _resolved(ctx, change) for change in changes])
     entries, l7_services, ignores_case = await _related(ctx, changes)
     if new := new_violations(changes, entries, l7_services, ignores_case=ignores_case):
         raise BadRequest(min(new))
+
+
+def protocol_queries(change: Any) -> list[Query]:
+    """Return the query that `validate_protocols` runs for a command, unless that names an instance."""
+    return [("config.related", related_parameters([change]))] if can_violate(change) else []
 
 
 def related_parameters(changes: Iterable[Any]) -> dict[str, Any]:
@@ -229,7 +235,7 @@ def _not_http_reason(service: str, protocol: str) -> str:
     )
 
 
-def _can_violate(change: Any) -> bool:
+def can_violate(change: Any) -> bool:
     """Whether a command can cause a violation."""
     if isinstance(change, c.UpsertIntention):
         return needs_http(change.intention)

@@ -7,6 +7,7 @@ from typing import Any
 
 from node.api.http.reads.selectors import row_filter
 from node.api.http.requests.context import Context
+from node.backend.state_reads.read_ahead import Query
 from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY, InstanceHealth
 from raftstate.model.values.filter import BadFilter
@@ -27,6 +28,12 @@ async def subset_warnings(ctx: Context, commands: Sequence[Any]) -> list[str]:
     if gateways:
         warnings += _behind_gateways(await _linked_resolvers(ctx, gateways), gateways)
     return list(dict.fromkeys(warnings))
+
+
+def subset_queries(command: Any) -> list[Query]:
+    """Return the query that `subset_warnings` runs for a resolver."""
+    has_filters = any(map(_filters, _written([command], SERVICE_RESOLVER.name).values()))
+    return [("config.list", {"kind": KIND_TERMINATING_GATEWAY})] if has_filters else []
 
 
 def _written(commands: Sequence[Any], kind: str) -> Entries:

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from node.api.http.requests.context import DENIAL, Context
 from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
+from node.api.http.writes.protocols import can_violate
 from node.backend.acl.commands import (
     STATIC_PERMISSIONS,
     list_permissions,
@@ -19,8 +20,10 @@ from node.backend.acl.permissions import Permission, denial_message, first_missi
 from node.backend.acl.readable import visible_txn_outcome
 from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import Principal
+from node.backend.state_reads.read_ahead import Query
 from node.backend.state_reads.views import canonical
 from node.errors import Refused
+from raftstate.entries.key_material import SECRET_FIELDS
 from raftstate.state import commands as c
 
 _DEPENDING_ON_ROWS = (
@@ -30,9 +33,10 @@ _DEPENDING_ON_ROWS = (
     c.SessionCreate,
     c.SessionRenew,
     c.SessionDestroy,
+    c.DeleteIntention,
 )
-"""Intentions and prepared queries depend on rows too. But their handlers validate them against the stored state, and
-must not do so for a token that may not write them."""
+"""Prepared queries depend on rows too. But their handlers validate them against the stored state, and must not do so
+for a token that may not write them. That also holds for the entries and intentions that need HTTP or have secrets."""
 
 
 async def authorize_command(ctx: Context, request: web.Request, command: Any) -> None:
@@ -62,7 +66,28 @@ def rules_for_leader(ctx: Context, request: web.Request, command: Any) -> bytes:
     return ctx.access.tokens.rules_of(principal)
 
 
+def permission_queries(ctx: Context, request: web.Request, command: Any) -> list[Query]:
+    """Return the queries that `authorize_command` is likely to run for an entry or an intention."""
+    principal = request.get(PRINCIPAL)
+    if ctx.is_remote or principal is None or principal.authorizer.allows_everything:
+        return []
+    if isinstance(command, c.UpsertIntention):
+        row = command.intention
+        return [("catalog.service", {"service": row.destination_name}), ("intentions.get", {"id": row.id})]
+    if isinstance(command, c.SetConfigEntry | c.DeleteConfigEntry):
+        return [
+            ("catalog.service", {"service": command.name}),
+            ("config.get", {"kind": command.kind, "name": command.name}),
+            ("config.get", {"kind": "proxy-defaults", "name": "global"}),
+        ]
+    return []
+
+
 def _depends_on_rows(command: Any) -> bool:
+    if type(command) is c.SetConfigEntry and command.kind in SECRET_FIELDS:
+        return False
+    if type(command) in (c.SetConfigEntry, c.DeleteConfigEntry, c.UpsertIntention):
+        return not can_violate(command)
     if type(command) is not c.Txn:
         return type(command) in _DEPENDING_ON_ROWS
     # Whether a tree may be listed depends on this node's own setting.

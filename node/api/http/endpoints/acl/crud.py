@@ -17,6 +17,7 @@ from node.api.http.responses.respond import json_response
 from node.api.http.writes.ids import imported_id, new_id, uuid_of
 from node.api.http.writes.writing import body_as, request_digest, request_id
 from node.backend.acl.tokens import ANONYMOUS_NAME
+from node.backend.state_reads.read_ahead import Query, ReadAhead
 from node.server.acl_management.acl_writes import AclCommand, open_secrets, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.rows.acl import ANONYMOUS_ID, Policy, Role
@@ -44,6 +45,14 @@ async def write(ctx: Context, request: web.Request, command: AclCommand, secret:
     # A bootstrap's caller has no token, so its retry must have the same secret to get the first result.
     digest = "" if isinstance(command, BootstrapACL) else request_digest(request)
     return await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), secret, digest)
+
+
+def reading_back(ctx: Context, request: web.Request, *queries: Query) -> ReadAhead:
+    """Have the reply to an ACL write bring these results. It also renews the cached copy of the request's token."""
+    if ctx.is_remote or ctx.access is None:
+        return ReadAhead()
+    own_token = {"secret_hash": ctx.access.hash_for(request_token(request)), "datacenter": ctx.datacenter}
+    return ReadAhead.with_write([("acl.resolve", own_token), *queries])
 
 
 async def replace(ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "") -> None:
@@ -117,9 +126,12 @@ class ObjectType[Row, Body]:
             return {"id": id_from_path(request, self.what)}
         return {"name": unquote(name)}  # Consul's Go client escapes it twice, and no name contains a percent sign
 
+    def _row_query(self, key: str) -> Query:
+        return f"acl.{self.what.replace(' ', '_')}", {self.key: key}
+
     async def _stored_row(self, ctx: Context, key: str) -> Row | None:
         """Read the row with this key from the leader."""
-        result = await ctx.backend.query(f"acl.{self.what.replace(' ', '_')}", {self.key: key})
+        result = await ctx.backend.query(*self._row_query(key))
         return result.decode(self.row) if result.raw is not None else None
 
     async def read_all(self, ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -168,8 +180,9 @@ class ObjectType[Row, Body]:
     async def _put(self, ctx: Context, request: web.Request, body: Body, key: str, old: Any) -> web.Response:
         row, secret = await self.from_body(ctx, body, key, old)
         command = self.upsert(row, cas_index=old.modify_index if old else 0)
-        await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
-        stored_row = await self._stored_row(ctx, key)
+        with reading_back(ctx, request, self._row_query(key)):
+            await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
+            stored_row = await self._stored_row(ctx, key)
         if stored_row is None:
             raise deleted_since(f"{self.what.capitalize()} {key}")
         return json_response((await self.render(ctx, request, [stored_row], False))[0])

@@ -16,16 +16,17 @@ from node.api.http.endpoints.acl.crud import (
     deleted_since,
     id_from_path,
     policy_names,
+    reading_back,
     replace,
     role_names,
     when_enabled,
     write,
 )
+from node.api.http.endpoints.acl.links import LinkIds, given_links, link_queries, linked_names, resolved_links
 from node.api.http.endpoints.acl.shapes import (
     HIDDEN,
     TokenBody,
     policy_row,
-    resolve_links,
     role_row,
     service_identities,
     templated_policies_from,
@@ -44,6 +45,7 @@ from node.api.http.writes.writing import body_as
 from node.backend.acl.tokens import NOT_FOUND, hash_secret, using_token
 from node.backend.fairness.scheduler import batches
 from node.config.trusted_network import ADVICE, trusts_network
+from node.errors import Refused
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
@@ -52,6 +54,7 @@ from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.times import format_time
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
+from raftstate.state.refusal import INVALID
 
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
 TTL_MIN_S = 60.0
@@ -62,9 +65,6 @@ RESERVED = "00000000-0000-0000-0000-0000000000"
 """The ID prefix of built-in objects."""
 
 POST_ONLY = frozenset({"login", "logout", "oidc/auth-url", "oidc/callback"})
-
-_Names = tuple[dict[str, str], dict[str, str]]
-_NAMES = web.RequestKey[_Names]("linked_names")
 
 
 class BootstrapBody(Wire, frozen=True):
@@ -134,19 +134,8 @@ async def _read_token(ctx: Context, request: web.Request, accessor_id: str, secr
 
 async def _token_response(ctx: Context, request: web.Request, row: Token, secret: str) -> TokenRow:
     secret = secret or (await _secrets(ctx, request, [row])).get(row.accessor_id, "")
-    rendered = token_row(row, *await _linked_names(ctx, request, row), secret)
+    rendered = token_row(row, *await linked_names(ctx, row), secret)
     return await _expanded(ctx, row, rendered) if "expanded" in request.query else rendered
-
-
-async def _linked_names(ctx: Context, request: web.Request, token: Token | TokenBody) -> _Names:
-    """Return the names of policies and of roles by ID. Each is read only if the token has any, once per request."""
-    policies, roles = request.get(_NAMES, ({}, {}))
-    if token.policies and not policies:
-        policies = await policy_names(ctx)
-    if token.roles and not roles:
-        roles = await role_names(ctx)
-    request[_NAMES] = policies, roles
-    return policies, roles
 
 
 async def _secrets(ctx: Context, request: web.Request, rows: Sequence[Token]) -> dict[str, str]:
@@ -237,9 +226,15 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     secret = _validate_uuid(body.secret_id, "SecretID") if body.secret_id else str(uuid.uuid4())
     if body.auth_method:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
-    row = await _row(ctx, request, body, accessor, hash_secret(secret), local=body.local is True)
+    links = given_links(body) or await resolved_links(ctx, body)
+    row = _row(body, links, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
-    return await _create(ctx, request, row, secret)
+    try:
+        return await _create(ctx, request, row, secret)
+    except Refused as error:
+        if error.reason == INVALID:
+            await resolved_links(ctx, body)  # it reports an unknown ID in Consul's words
+        raise
 
 
 def _new_accessor(request: web.Request, *, local: bool) -> str:
@@ -249,29 +244,29 @@ def _new_accessor(request: web.Request, *, local: bool) -> str:
 
 async def _create(ctx: Context, request: web.Request, row: Token, secret: str) -> web.Response:
     """Store a new token, and respond with it."""
-    if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
-        raise HttpError(400, f"Invalid Token: AccessorID {row.accessor_id} is already in use")
-    result = await ctx.backend.query("acl.token", {"accessor_id": row.accessor_id})
-    if result.raw is None:
-        raise deleted_since(f"Token {row.accessor_id}")
-    stored = result.decode(Token)
-    # A retry has generated a secret of its own, but gets that of the first attempt.
-    known_secret = secret if stored.secret_hash == row.secret_hash else ""
-    return json_response(await _token_response(ctx, request, _require_unexpired(stored), known_secret))
+    params = {"accessor_id": row.accessor_id}
+    with reading_back(ctx, request, ("acl.token", params), *link_queries(row)):
+        if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
+            raise HttpError(400, f"Invalid Token: AccessorID {row.accessor_id} is already in use")
+        result = await ctx.backend.query("acl.token", params)
+        if result.raw is None:
+            raise deleted_since(f"Token {row.accessor_id}")
+        stored = result.decode(Token)
+        # A retry has generated a secret of its own, but gets that of the first attempt.
+        known_secret = secret if stored.secret_hash == row.secret_hash else ""
+        return json_response(await _token_response(ctx, request, _require_unexpired(stored), known_secret))
 
 
-async def _row(
-    ctx: Context, request: web.Request, body: TokenBody, accessor: str, secret_hash: str, *, local: bool
-) -> Token:
+def _row(body: TokenBody, links: LinkIds, accessor: str, secret_hash: str, *, local: bool) -> Token:
     if body.name:
         raise BadRequest("Name: tokens do not have names; use Description")
-    policies, roles = await _linked_names(ctx, request, body)
+    policies, roles = links
     return Token(
         accessor,
         secret_hash,
         description=body.description or "",
-        policies=resolve_links("Policy", body.policies, policies),
-        roles=resolve_links("Role", body.roles, roles),
+        policies=policies,
+        roles=roles,
         service_identities=service_identities(body.service_identities),
         node_identities=body.node_identities or (),
         local=local,
@@ -383,7 +378,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     if secret and hash_secret(secret) != old.secret_hash:
         raise BadRequest("Changing a token's SecretID is not permitted")
     _require_unchanged(body, old)
-    row = await _row(ctx, request, body, accessor, old.secret_hash, local=old.local)
+    row = _row(body, await resolved_links(ctx, body), accessor, old.secret_hash, local=old.local)
     immutable = {
         "expiration_time": old.expiration_time,
         "create_time": old.create_time,

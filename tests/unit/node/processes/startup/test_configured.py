@@ -83,7 +83,8 @@ async def test_an_initial_denial_is_written_beside_an_allow_for_one_instance(
         admission = Admission(lambda: node.backend.machine.store, AsyncMock(admit=AsyncMock(side_effect=lambda c: c)))
 
         async def apply_as_a_leader(command: Any, *, request_id: str | None = None) -> Any:
-            await admission.admit(encode_command(command), request_id or "")
+            async with admission.admitted(encode_command(command), request_id or ""):
+                pass
             return await apply(command)
 
         allow = {"SourceName": "web", "DestinationName": "api:api-1", "Action": "allow"}
