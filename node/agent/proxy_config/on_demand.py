@@ -41,16 +41,17 @@ class OnDemandUpstream:
             destination_peer=peer_of(cluster),
             destination_port_name=port_of_upstream(name) or UNSET,
         )
-        self.feed = new_feed(self._upstream, ViewSet(view_set, self._mark_stale))
+        self.feed = new_feed(self._upstream, view_set)
         self.feed.watch_ports()
         self.feed.bypasses_chain = bool(parse_upstream_name(name)[1])  # as in Consul
         self.config: SidecarUpstream | None = None
         self.routed: tuple[str, ...] = ()
         """For a ClusterIP: the IDs of its instances."""
-        self.is_stale = True
 
-    def _mark_stale(self) -> None:
-        self.is_stale = True
+    @property
+    def is_stale(self) -> bool:
+        """Whether `update` may give another ``config``, even with the same arguments."""
+        return self.config is None or self.feed.is_stale
 
     def update(self, proxy: ServiceProxy, configure: Configure) -> None:
         """Recompute ``config``. It stays None and stale while the feed waits for data."""
@@ -58,7 +59,6 @@ class OnDemandUpstream:
         self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
         config = configure(self.feed)
         self.config = None if config is None else self._with_ports(_on_demand(config, self.routed))
-        self.is_stale = config is None
 
     def _declared_settings(self, proxy: ServiceProxy) -> dict[str, Any]:
         """As in Consul, a declared upstream's settings apply to the transparent calls too."""

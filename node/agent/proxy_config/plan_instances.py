@@ -99,6 +99,11 @@ class PlanInstances:
             error = error or view.error or text
         return error
 
+    @property
+    def is_stale(self) -> bool:
+        """Whether there are instances that the last `update` has not seen."""
+        return bool(self._stale)
+
     def use_failing(self, uses_failing: bool) -> None:
         """Set whether instances that fail a check are a last resort, from the next `update` on."""
         if uses_failing != self._uses_failing:

@@ -64,7 +64,7 @@ class SidecarBuilder(ConfigBuilder):
         effective = replace(settings, mode=TRANSPARENT) if proxy.namespaced else settings
         transparent = self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
         self.transparent.routes.is_outdated = self._is_outdated
-        inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial, self._is_outdated
+        inputs = self._upstream_inputs(partial)
         on_demand = self.transparent.upstreams(settings, lambda item: self._upstream(item, partial), inputs)
         if proxy.capabilities.is_envoy:
             on_demand = [item and on_demand_for_envoy(item) for item in on_demand]

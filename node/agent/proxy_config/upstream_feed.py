@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -54,7 +54,11 @@ class UpstreamFeed:
         self.calls_any_spelling = False
         """Whether the app may mean another spelling of the service than the upstream's."""
         self._options = options
+        self._has_changed = True
+        view_set = ViewSet(view_set, self._mark_changed)
         self._view_set = view_set
+        self._cached: tuple[object, SidecarUpstream] | None = None
+        """The last result of `cached`, and its inputs."""
         self._by_name: View | None = None
         self._proxies: View | None = None
         """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
@@ -98,6 +102,25 @@ class UpstreamFeed:
         plan = self._chain.plan() if self._chain is not None else None
         return {host for route in plan.http_routes.values() for host in route.hosts} if plan is not None else set()
 
+    def _mark_changed(self) -> None:
+        self._has_changed = True
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether its views have changed since the last `configuration`."""
+        return self._has_changed or self._instances.is_stale
+
+    def cached(
+        self, inputs: object, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
+    ) -> SidecarUpstream | None:
+        """Return ``configure(self)``, which runs again only after a change of the feed or of these ``inputs``."""
+        inputs = inputs, self._upstream, self._app_port, self.listener
+        if self._cached is not None and not self.is_stale and self._cached[0] == inputs:
+            return self._cached[1]
+        config = configure(self)
+        self._cached = None if config is None else (inputs, config)
+        return config
+
     def watch_ports(self) -> None:
         """Have calls keep their port at every target. Unless the upstream names one, it is the service's default."""
         if self._port_tables is None:
@@ -112,6 +135,7 @@ class UpstreamFeed:
     def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
         """Record the instances that the sidecar used before its stream opened."""
         self._instances.add_former_endpoints(endpoints)
+        self._has_changed = True
 
     def resolve(self, sources: View | None) -> bool:
         """Resolve the upstream to a service. Return False until the necessary views have received their data.
@@ -154,6 +178,7 @@ class UpstreamFeed:
         has an error.
         ``is_outdated``: the agent has lost its leader, so an instance that has failed a check may have recovered.
         """
+        self._has_changed = False
         upstream = self._upstream
         resolution = self._resolution
         result = SidecarUpstream(
@@ -299,9 +324,13 @@ class UpstreamSet:
     def __init__(self, new_feed: Callable[[Upstream], UpstreamFeed]) -> None:
         self._new_feed = new_feed
         self._feeds: dict[tuple[object, ...], UpstreamFeed] = {}
+        self._inputs: tuple[Sequence[Upstream], int] | None = None
 
-    def update(self, upstreams: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
+    def update(self, upstreams: Sequence[Upstream], app_port: int) -> list[UpstreamFeed]:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
+        if (upstreams, app_port) == self._inputs:
+            return self.feeds
+        self._inputs = upstreams, app_port
         before = self._feeds
         self._feeds = {}
         occurrences = Counter[tuple[object, ...]]()

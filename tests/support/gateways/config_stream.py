@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
@@ -56,9 +56,9 @@ class Stream:
 
 
 @asynccontextmanager
-async def streaming(node: Node, kind: str) -> AsyncIterator[Stream]:
+async def streaming(node: Node, kind: str, upstreams: Sequence[Body] = ()) -> AsyncIterator[Stream]:
     await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": kind, "Port": 8443})
-    proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge"}
+    proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge", "Upstreams": upstreams}
     body = {"Name": "edge-sidecar-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
     response = await node.stream("/v1/agent/connect/proxy/edge-sidecar-proxy/stream", body, **{CHANGES_HEADER: "1"})
 

@@ -14,10 +14,12 @@ from raftstate.model.proxy.external import ExternalService
 from raftstate.model.proxy.gateway_trust import TrustRow
 from raftstate.model.proxy.sidecar import CallerTrust, SidecarUpdate, TrustedGateway
 from raftstate.model.rows.jwt import JwtForwarding, SidecarJwtProvider
+from raftstate.state.config_entries import StoredEntries
 from tests.support.api.http_api import serving
 from tests.support.gateways.config_stream import streaming
 from tests.support.gateways.ingress import Entries, EntrySource
-from tests.support.state.large_entries import entry
+from tests.support.state.large_entries import batch_of, entry
+from tests.support.state.log import Log
 from tests.support.timing.work import counted
 
 USER = ("x-user",)
@@ -102,6 +104,31 @@ def test_the_cost_of_a_route_change_does_not_depend_on_the_other_routes() -> Non
         return work.calls
 
     assert cost(100) == cost(10)
+
+
+def test_routing_entries_are_watched_only_while_a_row_depends_on_them() -> None:
+    log = Log()
+    redirect = entry("service-resolver", "shop", Redirect={"Service": "next"})
+    tcp = entry("ingress-gateway", "older", Listeners=[{"Port": 1, "Services": [{"Name": "db"}]}])
+
+    def after(*bodies: dict[str, Any]) -> tuple[bool, set[str]]:
+        log.do(batch_of(bodies))
+        result = log.ask("gateway.trust")
+        assert result.value == TrustCompiler().rows(StoredEntries(log.machine.store), "dc1")
+        return ("config-kind", "service-resolver") in result.watch, {row.service for row in result.value[1:]}
+
+    base = [entry(kind, name, **fields) for (kind, name), fields in BASE.items()]
+    assert after(*base, entry("http-route", "shop", **route("shop")), redirect) == (False, set())
+    assert after(entry("http-route", "shop", **route("shop", "login"))) == (True, {"shop", "next"})
+    assert after(entry("http-route", "shop", **route("shop"))) == (False, set())
+    assert after(redirect | {"Redirect": {"Service": "last"}}) == (False, set())
+    assert after(entry("http-route", "shop", **route("shop", "login"))) == (True, {"shop", "last"})
+    assert after(
+        entry("http-route", "shop", **route("shop")), entry("service-defaults", "db", Protocol="tcp"), tcp
+    ) == (True, {"db"})
+    assert after(tcp | {"Listeners": []}) == (False, set())
+    assert after(entry("service-defaults", "blog", TrustForwardedFor=["edge"])) == (False, {"blog"})
+    assert after(entry("service-defaults", "blog")) == (False, set())
 
 
 def test_each_external_service_has_its_own_claim_headers() -> None:
