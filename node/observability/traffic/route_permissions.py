@@ -106,7 +106,8 @@ class RoutePermissions:
             if item.action == DENY or not item.http.header or not item.http.path_exact:
                 continue
             guard = Permission(DENY, replace(item.http, header=()))
-            (denial,) = rule = rule_for([guard])
+            rule = rule_for([guard])
+            denial = rule[0]
             routes = (Clause(True, replace(route.match, methods=(method,))) for method, route in self._used)
             is_needed = guard not in self._kept and not all(are_disjoint(denial, route) for route in routes)
             may_be_audited = self._adds and any(reduced(rule, *request) for request in self._undecided)
