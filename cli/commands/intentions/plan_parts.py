@@ -20,7 +20,7 @@ from proxy.http_client.agent_messages import Headers
 from raftstate.model.rows.intention import WILDCARD, split_peer_reference
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.name_case import name_key
-from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
 
 if TYPE_CHECKING:
     from node.api.client.results import Effect
@@ -49,7 +49,9 @@ def simulate_plan(
     for number, part in enumerate(split.parts, 1):
         if progress is not None:
             progress.step = f"Simulating part {number} of {len(split.parts)}"
-        request = {**simulation_of(split.changes_of(part), period_s), "Destinations": split.destinations_of(part)}
+        request = simulation_of(split.changes_of(part), period_s)
+        if ENTRIES_JUDGED_HEADER.lower() in headers:  # an agent of release 0.14.0 rejects this field
+            request["Destinations"] = split.destinations_of(part)
         response = api.mesh.simulate({**request, **fields})
         rows = (row for row in response.json() if split.is_decided_by(part, row["Source"], row["Destination"]))
         effects.update((json.dumps(row), row) for row in rows)
@@ -91,6 +93,8 @@ class PlanParts:
         return name_key(Identity.named(caller).service), _ALL_SERVICES if self._by_caller else name_key(service)
 
     def _packed(self) -> Iterator[set[_Pair]]:
+        if self._by_pair and not self._by_caller:
+            yield set()  # for the destinations that have no change of their own
         sizes = {pair: _size_of(changes) for pair, changes in self._by_pair.items()}
         part: set[_Pair] = set()
         size = 0
@@ -103,8 +107,6 @@ class PlanParts:
             size += sum(sizes.get(item, 0) for item in needed - part)
             part |= needed
         yield part
-        if part and not self._by_caller:
-            yield set()  # for the destinations that have no change of their own
 
     def destinations_of(self, part: Set[_Pair]) -> list[str]:
         """Return the services whose calls a part decides; none if those may be any."""

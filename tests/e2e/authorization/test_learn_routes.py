@@ -94,4 +94,4 @@ async def test_a_plan_may_be_larger_than_a_request(dc: Datacenter, tmp_path: Pat
     words = "-prune", "-default", "deny", "-detailed-exitcode", str(file)
     output = await lictor(dc, "intentions", "simulate", *words, code=2)
     rows = [line.split()[1:3] for line in output.splitlines() if line.startswith(("cut", "depends"))]
-    assert rows == [["web-9", "api-1"], ["job", "db"]]
+    assert rows == [["job", "db"], ["web-9", "api-1"]]

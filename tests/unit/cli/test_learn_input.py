@@ -5,16 +5,20 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from cli.commands.intentions.openapi import read_routes
-from cli.commands.intentions.plan_parts import PlanParts
+from cli.commands.intentions.plan_parts import PlanParts, simulate_plan
 from cli.commands.intentions.routes import GivenRoutes
 from cli.errors import UsageError
 from cli.terminal.flags import Args
+from node.api.client.response import Response
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import INTENTION, Row
+from proxy.http_client.agent_messages import Headers
+from raftstate.model.values.predictions import CALLS_SINCE_HEADER
 from raftstate.user_errors import InvalidFile
 
 USERS: dict[str, Any] = {"/users/{name}": {"get": {}, "parameters": [], "x-owner": "ops"}}
@@ -104,3 +108,14 @@ def test_each_pair_is_judged_with_all_changes_that_apply_to_it(monkeypatch: pyte
     assert set.intersection(*judged_with("other", "api")) == {"* => *", "* => api"}
     assert set.intersection(*judged_with("a", "unchanged")) == {"* => *"}
     assert judged_with("a", "unchanged", by_caller=True) == [set(names) - {"peer:eu/b => api"}]
+
+
+def test_the_parts_suit_an_older_agent_and_keep_its_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cli.commands.intentions.plan_parts.PART_BYTES_MAX", 1)
+    api = Mock()
+    api.config.entries().rows.return_value = []
+    times = ("all", "2027-01-05T00:00:00Z", "all")
+    api.mesh.simulate.side_effect = [Response(200, Headers([(CALLS_SINCE_HEADER, at)]), b"[]") for at in times]
+    changes = [Change(None, Row(INTENTION, name, {"Action": "allow"})) for name in ("a => api", "a => db")]
+    assert simulate_plan(api, changes, 60, {}).headers[CALLS_SINCE_HEADER] == times[1]
+    assert ["Destinations" in call.args[0] for call in api.mesh.simulate.call_args_list] == [False] * 3
