@@ -18,6 +18,7 @@ from node.api.http.endpoints.intentions import (
 )
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
+from node.backend.fairness.scheduler import pause
 from raftstate.entries import INTENTIONS
 from raftstate.model.rows.intention import ALLOW, DENY, Intention, as_stored, keeps_ports, with_jwt
 from raftstate.model.rows.jwt import JwtRequirement
@@ -26,7 +27,11 @@ from raftstate.state.intention_tables import intention_key
 
 async def drafts_of(ctx: Context, bodies: Sequence[IntentionBody]) -> list[Intention]:
     """Return intentions as a batch would store them: no name is an instance's ID. Raises BadRequest."""
-    return [_stored(_intention(await with_identities(ctx, body))) for body in bodies]
+    rows = []
+    for body in bodies:
+        rows.append(_stored(_intention(await with_identities(ctx, body))))
+        await pause()
+    return rows
 
 
 async def single_drafts_of(ctx: Context, bodies: Sequence[IntentionBody], stored: list[Intention]) -> list[Intention]:

@@ -25,7 +25,7 @@ from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls
 from node.api.http.writes.writing import body_as
-from node.backend.fairness.scheduler import batches, pause
+from node.backend.fairness.scheduler import pause
 from node.backend.new_defaults import as_looked_up
 from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvidence
 from node.backend.selection.gateways import entries_of
@@ -219,8 +219,10 @@ async def _predict(
 
 async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list[RememberedPair]:
     affected: list[RememberedPair] = []
-    async for batch in batches(pairs):
-        affected += (pair for pair in batch if prediction.affects(pair.source, pair.destination))
+    for pair in pairs:
+        if prediction.affects(pair.source, pair.destination):
+            affected.append(pair)
+        await pause()
     return affected
 
 
