@@ -120,7 +120,13 @@ def _successive_ways(old: Sequence[_Way], new: Sequence[_Way]) -> Iterator[tuple
 
 
 def _way_findings(
-    change: ChangedEntries, old: _Way, new: _Way, calls: Sequence[Calls], entries: tuple[EntryKey, ...]
+    change: ChangedEntries,
+    old: _Way,
+    new: _Way,
+    calls: Sequence[Calls],
+    entries: tuple[EntryKey, ...],
+    *,
+    is_http: bool = False,
 ) -> Iterator[Finding]:
     destinations = _with_inherited(
         old.fields.get("Destination", {}),
@@ -138,7 +144,7 @@ def _way_findings(
             yield from (Finding(item, entries, target=target) for item in calls)
         if share.target.service not in services and not share.target.cluster:
             for service in sorted(services):
-                texts += stricter_settings(change, service, share.target.service)
+                texts += stricter_settings(change, service, share.target.service, is_http=is_http)
     yield from findings_of(calls, entries, texts)
 
 
@@ -217,8 +223,9 @@ class GatewaySettings:
             targets = {share.target: None for way in new_ways for share in way.shares.values()}
             yield from (Finding(part, entries, target=target) for part in calls for target in targets)
         if item.old.service != item.new.service or takes_other_route:
+            is_http = item.old.route[0] == HTTP_ROUTE.name
             for before, after in product(_distinct(old_ways), _distinct(new_ways)):
-                yield from _way_findings(change, before, after, calls, entries)
+                yield from _way_findings(change, before, after, calls, entries, is_http=is_http)
 
     def _ways(self, item: Succession) -> tuple[list[_Way], list[_Way]]:
         if {item.old.service, item.new.service} & {"", ALL}:

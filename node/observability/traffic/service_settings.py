@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import msgspec
 
@@ -16,7 +15,7 @@ from raftstate.entries.ingress import INGRESS
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
 from raftstate.model.proxy.permissive import STRICT
-from raftstate.model.proxy.plan import Plan
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan
 from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.settings import ENTRY_FIELDS, normalize_config
 from raftstate.model.values.clusters import cluster_of, describe_service
@@ -180,18 +179,21 @@ def _until(tests: Fields) -> float:
     return parse_time(tests["Until"]) if "Until" in tests else 0.0
 
 
-def stricter_settings(change: ChangedEntries, service: str, successor: str) -> Iterator[str]:
-    """Describe the settings of a service that may reject the calls which it takes over from another."""
+def stricter_settings(change: ChangedEntries, service: str, successor: str, *, is_http: bool) -> list[str]:
+    """Describe the settings of a service that may reject the calls which it takes over from another.
+
+    ``is_http``: whether a gateway sends them as HTTP, even to a service without a protocol.
+    """
 
     def of_both(kind: str) -> tuple[Fields, Fields]:
         return change.fields(change.before, (kind, service)), change.fields(change.after, (kind, successor))
 
     old = without(_effective(change, change.before, service), *_OF_ITS_OWN)
     new = without(_effective(change, change.after, successor), *_OF_ITS_OWN)
-    protocols: set[Any] = {old.get("Protocol"), new.get("Protocol")}
-    if protocols == {None, "http"}:  # a gateway speaks HTTP to both
-        old = without(old, "Protocol")
-        new = without(new, "Protocol")
+    if new.get("Protocol") not in HTTP_PROTOCOLS:
+        return [f"calls move to {successor}, which declares no HTTP protocol, and so may speak another"]
+    if is_http:
+        old.setdefault("Protocol", "http")
     texts = [item.text for item in (*differences(DEFAULTS, old, new), *differences(RESOLVER, *of_both(RESOLVER)))]
     texts += (text for kind in (LIMITS, TESTS) for text in _request_texts(kind, *of_both(kind)))
-    return (f"calls move to {successor}, and for them {text}" for text in texts)
+    return [f"calls move to {successor}, and for them {text}" for text in texts]

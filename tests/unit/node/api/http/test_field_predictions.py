@@ -197,6 +197,7 @@ FROM_GATEWAY: Cases = [
     ([route(rule("/new/", "") | {"Services": [{"Name": "api", "Limits": {"MaxConnections": 1}}]}, name="more")], API),
     ([route(ORDERS | {"Services": [{"Name": "api", "Weight": 9}, {"Name": "open"}]}, ADMIN)], NONE),
     ([route(ORDERS | {"Services": [{"Name": "api", "Port": "admin"}]}, ADMIN)], API),
+    ([route(rule("/orders/", "open"), ADMIN), defaults("open", "")], API),
     ([gateway(TLS=TLS, Default={"JWT": JWT})], API),
     ([gateway(TLS=TLS, Default={"JWT": JWT}), route(rule("/orders/", "api", SkipDefaultJWT=True), ADMIN)], NONE),
     ([gateway()], API),
