@@ -1,6 +1,7 @@
 """Measure idle cost and latency of three real servers with many simulated agents.
 
     python -m benchmarks.control_plane.scale [--agents 1000] [--instances-per-agent 10] [--steady 15] [--changes 10]
+                                             [--denials 0]
 
 All simulated agents run in this process, each with its own certificate, connection and link. Each sends heartbeats,
 registers itself and its instances with checks, and watches what a real agent watches (its catalog and health rows,
@@ -9,6 +10,9 @@ per server, the time for a change to reach the last agent, and the time to recov
 once and after the leader dies. It also reports the CPU seconds of each server and of the simulation, which share
 cores, and any agents marked dead. From the busiest server's cost per agent, it predicts what 10,000 agents would
 need. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
+
+With ``--denials``, each agent also has a sidecar, whose views it watches and reports at once. The run then measures
+the time from a wildcard denial to its confirmation.
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ import resource
 import statistics
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from pathlib import Path
@@ -37,15 +42,34 @@ from node.agent.servers import server_link
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.enforcement_rpcs import (
+    AppliedProxy,
+    GetEnforcement,
+    ReportApplied,
+    Subject,
+    get_enforcement,
+)
 from node.backend.protocol.wire import HeartbeatReply
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.simulated_partitions import FaultFilter
+from node.backend.state_reads.views import canonical
 from node.config.settings import ClusterConfig
 from node.errors import NodeError
 from node.security.tls import certificates as pki
 from node.security.tls.certificates import issue_node_cert
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
-from raftstate.model.rows.catalog import PASSING, Check, Node, ServiceInstance
+from raftstate.model.rows.catalog import (
+    KIND_CONNECT_PROXY,
+    PASSING,
+    STREAM_CHECK,
+    Check,
+    Node,
+    ServiceInstance,
+    ServiceProxy,
+)
+from raftstate.model.rows.intention import DENY, WILDCARD, Intention
+from raftstate.model.wire import to_msgpack
 from raftstate.state import commands
 from tests.support.nodes.processes import Mesh, mesh
 
@@ -129,6 +153,37 @@ class Agent:
                     for row in event.upserts.values():
                         self.seen = row["Service"]["Port"]
                     self.on_seen()
+
+    async def start_sidecar(self) -> None:
+        """Register a sidecar, and keep reporting the indexes of its views."""
+        service = f"s-{self.number % self.services}"
+        proxy = ServiceProxy(destination_service_name=service, destination_service_id=self.node)
+        row = ServiceInstance(node=self.node, id="sidecar", service="sidecar", kind=KIND_CONNECT_PROXY, proxy=proxy)
+        check = Check(node=self.node, check_id="stream", name=STREAM_CHECK, status=PASSING, service_id=row.id)
+        await write(self, [commands.CatalogRegister(self.row, service=row, checks=(check,), skip_node_update=True)])
+        views: list[tuple[str, dict[str, Any]]] = [
+            ("intentions.match", {"by": "destination", "name": service, "instance": self.node}),
+            ("config.get", {"kind": "service-defaults", "name": service}),
+            ("config.get", {"kind": "proxy-defaults", "name": "global"}),
+            ("connect.revocations", {}),
+        ]
+        indexes = {canonical(*view): 0 for view in views}
+        changed = asyncio.Event()
+
+        async def follow(name: str, params: dict[str, Any]) -> None:
+            stream: Any = self.backend.subscribe(name, params)
+            async with aclosing(stream):
+                async for event in stream:
+                    indexes[canonical(name, params)] = event.index
+                    changed.set()
+
+        async def report() -> None:
+            while await changed.wait():
+                changed.clear()
+                rows = [AppliedProxy(row.id, service, indexes, destinations=(service,))]
+                await call_operator(self.backend, ReportApplied(to_msgpack(rows)))
+
+        self.tasks += map(asyncio.create_task, (report(), *(follow(*view) for view in views)))
 
     def node_registration(self) -> commands.CatalogRegister:
         """What a real agent writes first: itself, with its liveness."""
@@ -215,6 +270,22 @@ async def change(agents: list[Agent], port: int, *, timeout_s: float = 120.0) ->
     async with asyncio.timeout(timeout_s):
         await over.wait()
     return time.perf_counter() - began
+
+
+async def confirm(agents: list[Agent]) -> None:
+    """Wait until all sidecars have confirmed the intentions."""
+    question = GetEnforcement((Subject.INTENTIONS,), (WILDCARD,), wait_s=60.0)
+    result = await get_enforcement(agents[0].backend, question)
+    assert result.enforced == len(agents), f"only {result.enforced} have confirmed: {result.proxies[:3]}"
+
+
+async def deny(agents: list[Agent], source: str) -> float:
+    """Deny a source's calls to all services; return the seconds until that is confirmed."""
+    began = time.perf_counter()
+    denial = Intention(id=str(uuid.uuid4()), source_name=source, destination_name=WILDCARD, action=DENY)
+    (await agents[0].backend.apply(commands.UpsertIntention(denial), timeout_s=60.0)).unwrap()
+    await confirm(agents)
+    return round(time.perf_counter() - began, 2)
 
 
 async def kill_leader(stage: Mesh, agents: list[Agent], timeout_s: float) -> float:
@@ -339,6 +410,13 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
         found["change_to_all_ms"] = {
             "p50": round(statistics.median(times) * 1000), "max": round(max(times) * 1000)
         }  # fmt: skip
+        if options.denials:
+            await for_all(agents, STARTS_AT_ONCE, Agent.start_sidecar)
+            await confirm(agents)
+            with watch.phase("denials"):
+                times = [await deny(agents, f"caller-{number}") for number in range(options.denials)]
+            print(f"confirmed after, in seconds: {times}", flush=True)
+            found["denial_confirmed_s"] = times
         found["dead_before"] = len(dead.ever)
         Link.places = asyncio.Semaphore(options.dials_at_once)
         with watch.phase("heal"):
@@ -389,6 +467,7 @@ def main() -> None:
     parser.add_argument("--steady", type=float, default=15.0, help="seconds at rest that are measured")
     parser.add_argument("--settle", type=float, default=5.0, help="seconds at rest before")
     parser.add_argument("--changes", type=int, default=10)
+    parser.add_argument("--denials", type=int, default=0, help="wildcard denials whose confirmation is measured")
     parser.add_argument("--dials-at-once", type=int, default=200, help="of all that were lost at once")
     parser.add_argument("--heal-timeout", type=float, default=180.0)
     results.add_option(parser)

@@ -27,7 +27,7 @@ STEP_S = 1.0
 RETRY_S = 0.2
 NAMES_MAX = 50
 """With more services than this, all are waited for. Their names must fit into a URL."""
-_CANNOT_ASK = (400, 403, 404, 405, 501)
+_CANNOT_ASK = (400, 403, 404, 405, 409, 501)
 
 CONFIRM_FLAG = Flag(
     "confirm-within",
@@ -65,7 +65,8 @@ def wait_for_proxies(api: Api, scope: Scope, wait_s: float) -> EnforcementReport
     report: EnforcementReport | None = None
     with Progress("Waiting for the proxies"):
         while True:
-            step_s = min(STEP_S, max(0.0, deadline - time.monotonic()))
+            started_at = time.monotonic()
+            step_s = min(STEP_S, max(0.0, deadline - started_at))
             params = [
                 *_params(scope),
                 ("wait", f"{step_s * 1000:.0f}ms"),
@@ -82,9 +83,7 @@ def wait_for_proxies(api: Api, scope: Scope, wait_s: float) -> EnforcementReport
             else:
                 if not _may_improve(report) or time.monotonic() >= deadline:
                     return report
-                if any(problem["State"] == "behind" for problem in report["Problems"]):
-                    continue
-            time.sleep(RETRY_S)
+            time.sleep(max(0.0, started_at + RETRY_S - time.monotonic()))
 
 
 def _params(scope: Scope) -> Iterator[tuple[str, str]]:

@@ -165,6 +165,8 @@ def _problem(feed: SidecarFeed, now: float) -> Reason | None:
     capabilities = feed.proxy.capabilities
     if not (capabilities.acks or capabilities.is_envoy):
         return Reason.OTHER_PROXY
+    if feed.omits_versions:
+        return Reason.OLD_PROXY
     if not feed.applied.is_stalled(now):
         return None
     return Reason.REJECTED if any(error.affects_callers for error in feed.config_errors()) else Reason.STALLED

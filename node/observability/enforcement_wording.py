@@ -18,6 +18,7 @@ EXPLANATIONS = {
     Reason.OTHER_PROXY: "the proxy does not report to a Lictor agent what it has applied",
     Reason.OLD_AGENT: "the agent runs an older release",
     Reason.OLD_SERVER: "a server runs an older release",
+    Reason.OLD_PROXY: "a replaced process of an older release is still draining",
     Reason.AUDIT: "audit mode allows the calls that intentions deny",
     Reason.PERMISSIVE: "permissive mode allows all calls in plaintext",
 }

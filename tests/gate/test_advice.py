@@ -18,6 +18,7 @@ IN_OTHER_FILES = {
     Advice("actions.REMOVAL_HELD", "expel"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.NODE_CUT_OFF", "snapshot save"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.SERVER_IN_OTHER_CLUSTER", "snapshot save"): "tests/simulation/cluster/misleading.py",
+    Advice("enforcement.PROXY_BEHIND", "intentions confirm"): "tests/e2e/authorization/test_enforcement.py",
     Advice("load._CALLERS", "operator callers"): "tests/e2e/servers/test_request_limits.py",
     Advice("cluster.MIGRATION_OUT_OF_SYNC", "migrate run"): "tests/e2e/consul/test_migration_failures.py",
     Advice("cluster.MIGRATION_PAUSED", "migrate finish"): "tests/e2e/consul/test_migration_failures.py",

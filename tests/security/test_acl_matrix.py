@@ -90,6 +90,7 @@ ELSEWHERE = {
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
     "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in e2e/telemetry/test_history.py
     "PUT /v1/mesh/verdicts",  # in test_access_hidden
+    "GET /v1/connect/enforcement",  # in e2e/authorization/test_enforcement.py
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
     "GET /v1/agent/version",  # in acl/test_as_consul

@@ -138,7 +138,7 @@ READS = [
     "/v1/config/service-router", "/v1/config/service-router/api", "/v1/discovery-chain/api", "/v1/kv/a/b",
     "/v1/kv/a/b?raw", "/v1/kv/a?recurse", "/v1/kv/a?keys", "/v1/session/info/{session}", "/v1/session/list",
     "/v1/session/node/server-1", "/v1/event/list", "/v1/discovery/prometheus", "/v1/internal/ui/services",
-    "/v1/internal/ui/locks", "/v1/canaries", "/v1/canary/web",
+    "/v1/internal/ui/locks", "/v1/canaries", "/v1/canary/web", "/v1/connect/enforcement",
     "/v1/internal/ui/service-topology/web", "/v1/operator/raft/configuration", "/v1/operator/autopilot/health",
     "/v1/operator/federation", "/v1/operator/federation/discarded", "/v1/operator/keys", "/v1/snapshot/status",
     "/v1/operator/migration", "/v1/internal/migration/nodes", "/v1/internal/migration/tokens",

@@ -284,6 +284,7 @@ class SidecarStreams:
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.owner.pid != pid:
             if (feed := self._draining_processes.get((sidecar_id, pid))) is not None:
+                feed.omits_versions = not ack.version
                 feed.record_applied(ack.version)
             return False
         if not sidecar.owner.is_envoy:  # its stream waits for its drain

@@ -70,6 +70,7 @@ class Reason(StrEnum):
     OTHER_PROXY = "other-proxy"
     OLD_AGENT = "old-agent"
     OLD_SERVER = "old-server"
+    OLD_PROXY = "old-proxy"
     AUDIT = "audit"
     PERMISSIVE = "permissive"
 
@@ -81,7 +82,8 @@ class Reason(StrEnum):
 
 _STATES = {
     Reason.HOST_FAILED: State.DOWN,
-    **dict.fromkeys((Reason.NATIVE, Reason.OTHER_PROXY, Reason.OLD_AGENT, Reason.OLD_SERVER), State.UNKNOWN),
+    **dict.fromkeys((Reason.NATIVE, Reason.OTHER_PROXY), State.UNKNOWN),
+    **dict.fromkeys((Reason.OLD_AGENT, Reason.OLD_SERVER, Reason.OLD_PROXY), State.UNKNOWN),
     **dict.fromkeys((Reason.AUDIT, Reason.PERMISSIVE), State.LENIENT),
 }
 

@@ -95,7 +95,7 @@ def _status_of(
 
 def _by_id(statuses: Sequence[ProxyStatus]) -> dict[str, ProxyStatus]:
     """During a reload, a proxy has several processes. One that has not confirmed stands for all."""
-    ordered = sorted(statuses, key=lambda status: (status.reason is not None, status.is_running))
+    ordered = sorted(statuses, key=lambda status: (_is_behind(status), status.reason is not None, status.is_running))
     return {status.id: status for status in ordered}
 
 

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import shlex
 import socket
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from node.backend.acl.access_control import without_acls
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Reason, Subject, get_enforcement
 from node.errors import NoLeader, Unsupported
 from node.observability.diagnosis.rules import enforcement as rules
+from node.server.enforcement.reports import HOLD_S
+from raftstate.model.proxy.sidecar import SidecarAck
+from raftstate.model.proxy.sidecar_headers import Capabilities
 from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META
 from raftstate.state import changes
 from tests.support.nodes.enforcing import Site, site
@@ -344,3 +350,46 @@ async def test_a_rule_for_an_instance_without_its_own_certificate_is_not_enforce
             code, output = await mesh.lictor(*revoke, "web-3")
             assert (code, "such as Consul's" in output) == (1, True), output
         assert [row["Value"] for row in await mesh.dc1.get("/v1/connect/revocations")] == ["web-1", "web-2"]
+
+
+async def test_reports_are_sent_only_for_changes_and_once_a_second_unless_a_command_waits(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        reporter: Any = mesh.agent().applied_reports
+        sent: list[float] = []
+        send, loop = reporter._send, asyncio.get_running_loop()
+        reporter._send = lambda rows: (sent.append(loop.time()), send(rows))[1]
+        for number in itertools.count():
+            await mesh.dc1.put(
+                f"/v1/connect/intentions/exact?source=a{number % 2}&destination=db",
+                {"Description": str(number), "Action": "deny"},
+            )
+            if len(sent) == 2:
+                break
+        assert sent[1] - sent[0] >= 0.9 * HOLD_S
+        await mesh.enforced(*DENY)
+
+        count = len(sent)
+        await mesh.register("other-1")
+        await mesh.dc1.put("/v1/connect/intentions/exact?source=db&destination=other", {"Action": "deny"})
+        await mesh.enforced("intentions", "confirm")
+        assert len(sent) == count
+
+
+async def test_a_replaced_process_counts_while_it_drains(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        streams = mesh.agent().streams
+        opened = streams.open_draining("db-1-sidecar-proxy", Capabilities(acks=True), "7", authorizer=without_acls)
+        async with opened as feed, aclosing(feed.updates()) as updates:
+
+            async def apply_next_intentions() -> None:
+                while (update := await anext(updates)).intentions is None:
+                    pass
+                streams.on_ack("db-1-sidecar-proxy", "7", SidecarAck(version=update.version))
+
+            await apply_next_intentions()
+            await mesh.enforced("intentions", "confirm")
+            assert DB in await mesh.behind(*DENY)
+            await apply_next_intentions()
+            await mesh.enforced(*DENY)

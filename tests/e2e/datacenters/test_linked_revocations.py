@@ -151,6 +151,8 @@ async def test_the_total_is_a_finding_on_both_sides_and_does_not_stop_the_roots(
         assert "peer near lacks some revocations of this cluster" in await revoke(far, "w" * 255)
         for cluster in (near, far):
             await until_findings(cluster, "revocations-too-many")
+        report = await far.get("/v1/connect/enforcement?subject=revocations")
+        assert (report["Verdict"], report["Problems"][0]["Reason"]) == ("not-enforced", "peer-limit")
         assert (await near.leader()).nodes.store.linked_revocations.by_cluster["peer:far"].size <= 20_000
         await until_root_arrives(near, far)
 

@@ -25,6 +25,7 @@ from node.api.http.responses.agent import Coordinate
 from node.backend.acl.queries import QUERIES
 from node.backend.protocol import call_rpcs, reports, wire
 from node.backend.protocol.declarations import RPCS
+from node.backend.protocol.enforcement_rpcs import AppliedProxy
 from node.backend.rpc import frames
 from node.multicluster.federation import messages as link_messages
 from node.multicluster.links.messages import WATCH, RemoteRequest, RemoteResult
@@ -92,6 +93,7 @@ _MESSAGES: dict[str, Any] = {
     "join signature": Signature,
     "oidc login state": logins._State,
     "mesh traffic report": reports.AgentTraffic,
+    "applied proxy": AppliedProxy,
     "mesh traffic reply": reports.ReportInstructions,
     "mesh traffic row": mesh_traffic._Row,
     "mesh call evidence": call_rpcs.CallEvidence,

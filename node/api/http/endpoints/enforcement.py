@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -37,7 +38,8 @@ from node.backend.selection.unnamed_instances import instances_with_id
 from node.errors import NoLeader, Refused, Unsupported
 from raftstate.acl import READ
 from raftstate.model.rows.intention import WILDCARD
-from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.linked_trust import RevocationGap
+from raftstate.model.rows.peering import Peering
 from raftstate.model.values.clusters import peer_of
 
 routes = Routes("connect", read=BODY)
@@ -68,8 +70,8 @@ async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
     elsewhere, remote_problems = await _ask_others(ctx, replace(question, wait_s=remaining_s, origin=result.origin))
     problems += remote_problems
     enforced = result.enforced + elsewhere
-    if Subject.REVOCATIONS in question.subjects and (enforced or problems):
-        problems += await _peers(ctx)
+    if Subject.REVOCATIONS in question.subjects and not ctx.is_remote:
+        problems += await _peers(ctx, has_proxies=bool(enforced or problems))
     return json_response(report_of(enforced, problems, result.index, is_strict=question.awaits_down))
 
 
@@ -99,7 +101,8 @@ async def _service_of(ctx: Context, name: str) -> str:
     """An instance stands for its service."""
     if not name:
         raise BadRequest("?service= must not be empty")
-    return (await resolve_reference(ctx, await identity_of(ctx, name)))[0]
+    service, colon, _ = (identity := await identity_of(ctx, name)).partition(":")
+    return service if colon else (await resolve_reference(ctx, identity))[0]
 
 
 def _permissions(subject: Subject, services: Sequence[str]) -> list[Permission]:
@@ -166,10 +169,19 @@ async def _ask_others(ctx: Context, question: GetEnforcement) -> tuple[int, list
     return sum(count for count, _ in shared.results.values()), problems
 
 
-async def _peers(ctx: Context) -> list[EnforcementProblem]:
-    """A peer stores this cluster's revocations, but says nothing about its proxies."""
-    linked = (await ctx.unfiltered.query("connect.linked_trust", {}, mode="stale")).decode(list[LinkedTrust])
-    if not any(peer_of(row.cluster) for row in linked):
+async def _peers(ctx: Context, *, has_proxies: bool) -> list[EnforcementProblem]:
+    """A peer says if it does not store this cluster's revocations, but nothing about its proxies."""
+    peerings = (await ctx.unfiltered.query("peering.list", {}, mode="stale")).decode(list[Peering])
+    if not any(row.is_established for row in peerings):
         return []
-    text = "peers get the revocations, but do not report on their proxies. See: lictor peering list"
-    return [EnforcementProblem(State.UNKNOWN, "peer", text)]
+    problems = []
+    with suppress(Unsupported):  # by a server of 0.14.0
+        gaps = (await ctx.unfiltered.query("connect.revocation_gaps", {}, mode="stale")).decode(list[RevocationGap])
+        for name in filter(None, (peer_of(gap.cluster) for gap in gaps if not gap.is_here)):
+            peer = f"peer {name}" if ctx.may_read("peering", "") else "a peer"
+            text = f"{peer} does not store all revocations. See: lictor status"
+            problems.append(EnforcementProblem(State.BEHIND, "peer-limit", text))
+    if has_proxies:
+        text = "peers are sent the revocations, but do not report on their proxies"
+        problems.append(EnforcementProblem(State.UNKNOWN, "peer", text))
+    return problems
