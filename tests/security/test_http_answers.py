@@ -181,7 +181,8 @@ NOT_READ = {
     "/v1/{family}{rest}",
 } | LEFT_OUT
 NOT_READ |= {"/v1/operator/audit-log", "/v1/operator/audit-log/verify"}  # tests/e2e/telemetry/test_audit_log.py
-NOT_READ |= {"/v1/history", "/v1/history/undo/{index}", "/v1/history/purge"}  # tests/e2e/telemetry/test_history.py
+NOT_READ |= {"/v1/history", "/v1/history/undo/{index}", "/v1/history/purge"}  # tests/e2e/telemetry/
+NOT_READ |= {"/v1/history/import"}  # tests/e2e/consul/test_import_again.pytest_history.py
 NOT_READ |= {"/v1/history/restore"}
 NOT_READ |= {"/v1/operator/join-tokens", "/v1/operator/host-tokens"}  # tests/security/test_hosts.py
 NOT_READ |= {"/v1/operator/node-ca"}  # of servers with a node CA: tests/security/test_joining.py

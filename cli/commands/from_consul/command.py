@@ -67,7 +67,7 @@ commands = Commands()
         "delete keys, intentions, configuration entries and prepared queries that the old cluster does not have",
         switch=True,
     ),
-    Flag("overwrite", "also import the objects that were changed or deleted here since the last import", switch=True),
+    Flag("overwrite", "also import objects that were changed or deleted here since the first import", switch=True),
     Flag(
         "services-back",
         "instead of importing, register this cluster's services in the Consul cluster, for its other datacenters",
@@ -115,6 +115,7 @@ def run(args: Args) -> int:
         prune=args.boolean("prune"),
         dry_run=args.boolean("dry-run"),
         keeps_changes=not (args.boolean("overwrite") or compares_with_consul),
+        is_recorded=True,
         primary=replication_source(new) or "",
         datacenters=datacenters_of(old, new),
     )

@@ -934,7 +934,7 @@ class HistoryEntry(TypedDict):
     HasOthers: NotRequired[bool]
     Lost: NotRequired[Obstacle | None]
     LostCount: NotRequired[int]
-    Imported: NotRequired[bool]
+    Imported: bool
 
 
 class HistoryGap(TypedDict):
@@ -943,6 +943,7 @@ class HistoryGap(TypedDict):
     Since: str
     Until: str
     Reason: str
+    LastIndex: NotRequired[int]
 
 
 class HistoryListing(TypedDict):
@@ -970,6 +971,15 @@ class HttpMatchRow(TypedDict):
     PathRegex: NotRequired[str]
     Methods: NotRequired[list[str]]
     Header: NotRequired[list[HeaderMatchRow]]
+
+
+class ImportStart(TypedDict):
+    """`node.backend.protocol.history_rpcs.ImportStart`."""
+
+    Index: int
+    RestoredIndex: int
+    WasPromoted: bool
+    IsMarked: bool
 
 
 class ImportedServiceRow(TypedDict):

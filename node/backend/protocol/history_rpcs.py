@@ -366,6 +366,33 @@ class PurgeHistory(OperatorRpc[Purged], frozen=True):
     selector: Selector = Selector()
 
 
+class ImportStart(Wire, frozen=True):
+    """Where the changes begin that an import must keep, and what keeps the history from showing them."""
+
+    index: int
+    """That of the first import, or the present one if there was none. It is 0 if the history cannot tell."""
+    restored_index: int
+    """That of the last restore of a backup; 0 if the history has none."""
+    was_promoted: bool
+    """Whether a promotion has chosen the primary, so that another datacenter may have the earlier history."""
+    is_marked: bool = False
+    """Whether ``index`` is stored in the replicated state."""
+
+
+class GetImportStart(OperatorRpc[ImportStart], frozen=True):
+    """Return the marker of the first import. Without a marker, derive it from the history."""
+
+    spec = Spec("history.import_start", Callers.DATACENTERS, None, Retry.SAFE, True, SLOW_S, Reveals.NOTHING)
+
+
+class MarkImportStart(OperatorRpc[ImportStart], frozen=True):
+    """Like `GetImportStart`, and store the marker if its index is known."""
+
+    spec = Spec("history.mark_import_start", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, True, SLOW_S)
+    overwrites: bool = False
+    """Whether the import overwrites all changes. It then counts as the first one, if the history cannot tell."""
+
+
 class Coverage(msgspec.Struct, frozen=True):
     """What one server's history lacks."""
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.api.desired_state.plan import Change
-from node.api.desired_state.rows import KEY, POLICY, ROLE
+from node.api.desired_state.rows import INTENTION, KEY, POLICY, ROLE
 from node.migration.importing.external_checks import external_check_warnings
 from node.migration.importing.hidden import Presence, Visibility
-from node.migration.importing.local_changes import local_changes
+from node.migration.importing.local_changes import local_changes, mark_first_import
 from node.migration.importing.lost_permissions import Loss, lost_permissions
 from node.migration.importing.plan import History, absent, compare, without
 from node.migration.importing.read import Source, read_content
@@ -20,6 +20,7 @@ from node.migration.importing.rows import (
     NODE,
     TOKEN,
     Content,
+    RowKey,
     Skipped,
     key_of,
     removed_instances,
@@ -63,6 +64,20 @@ def _one_per_object(name_changes: Iterable[Change], changes: Iterable[Change]) -
     return list({key_of(change.row): change for change in (*name_changes, *changes)}.values())
 
 
+def _leave_out_acls(source: Content, cause: str) -> None:
+    source.rows = [row for row in source.rows if row.kind not in _ACL_KINDS]
+    for kind in _ACL_KINDS:
+        source.add_unreadable(kind, "", f"not imported, because {cause}")
+
+
+def _moves(changes: Iterable[Change], destination: Content) -> Iterator[Change]:
+    """Yield what new intentions replace: one with the same ID, whose source or destination Consul has edited."""
+    by_id = {row.id: row for row in destination.rows if row.kind == INTENTION and row.id}
+    for change in changes:
+        if change.before is None and change.row.kind == INTENTION and change.row.id in by_id:
+            yield Change(by_id[change.row.id], change.after)
+
+
 class Importer:
     """Imports the old cluster's changes, including deletions, one pass at a time.
 
@@ -78,6 +93,7 @@ class Importer:
         dry_run: bool = False,
         exact_ids: bool = False,
         keeps_changes: bool = False,
+        is_recorded: bool = False,
         primary: str = "",
         read: Callable[[Source], Content] = read_content,
         history: History | None = None,
@@ -86,9 +102,11 @@ class Importer:
         """``exact_ids``: see `compare`. ``datacenters``: see `lost_permissions`.
 
         ``keeps_changes``: skip the objects that were changed in the new cluster since an earlier import.
+        ``is_recorded``: store the marker of the first import, from which on such changes count.
         ``primary``: see `local_changes`.
         """
         self._keeps_changes = keeps_changes
+        self._must_mark = is_recorded and not dry_run
         self._primary = primary
         self._datacenters = datacenters
         self._exact_ids = exact_ids
@@ -99,21 +117,29 @@ class Importer:
         self._dry_run = dry_run
         self._history = history or History()
         self._reported: set[Problem] = set()
+        self._first_listing: Content | None = None
+        """What the old cluster has listed in the first pass, without the rows."""
 
     def run(self, *, shows_progress: bool = False) -> Report:
         """Run one pass. Raises UserFacingError if a cluster does not respond."""
         source = self._read(self._old)
+        self._first_listing = self._first_listing or replace(source, rows=[])
         destination = self._read(self._new)
+        if self._must_mark:
+            for warning in mark_first_import(self._new, self._primary, overwrites=not self._keeps_changes):
+                note(f"Warning: {warning}")
+            self._must_mark = False
         source.rows = list(map(with_consuls_behavior, source.rows))
         renames = find_renames(source.rows, destination.rows, self._history.synchronized.values())
         name_changes = [Change(row, renamed(row, renames)) for row in destination.rows if key_of(row) in renames]
+        if kept := self._local_changes(name_changes):  # after a rename, the history would show only that write
+            name_changes = []
+            _leave_out_acls(source, f"{kept[0].kind} {kept[0].name} has another name here, and {kept[0].reason}")
         try:
-            destination = self._rename(destination, renames) if renames else destination
+            destination = self._rename(destination, renames) if name_changes else destination
         except Rejected as error:
             name_changes = []
-            source.rows = [row for row in source.rows if row.kind not in _ACL_KINDS]
-            for kind in _ACL_KINDS:
-                source.add_unreadable(kind, "", f"not imported, because a rename was rejected: {error}")
+            _leave_out_acls(source, f"a rename was rejected: {error}")
         changes, skipped = self._plan(source, destination)
         if not self._dry_run:
             if shows_progress:
@@ -153,10 +179,21 @@ class Importer:
         hidden = (key for key, state in presence.items() if state is Presence.HIDDEN and key in destination.listed)
         skipped += [Skipped(*key, _MAYBE_HIDDEN, failed=True) for key in hidden]
         skipped += self._harmful(changes, source, destination, visibility)
-        if self._keeps_changes:
-            unseen = [change for change in changes if key_of(change.row) not in self._history.synchronized]
-            skipped += local_changes(self._new, without(unseen, skipped), self._primary)
+        allowed = without(changes, skipped)
+        skipped += self._local_changes([*allowed, *_moves(allowed, destination)])
         return without(changes, skipped), source.skipped + skipped
+
+    def _local_changes(self, changes: Iterable[Change]) -> list[Skipped]:
+        """Return the changes that may undo a write to this cluster, except those of objects that it keeps in step."""
+        if not self._keeps_changes:
+            return []
+        unseen = [item for item in changes if key_of(item.before or item.row) not in self._history.synchronized]
+        kept = local_changes(self._new, unseen, self._primary, self._is_new)
+        return list({key_of(item): item for item in kept}.values())
+
+    def _is_new(self, key: RowKey) -> bool:
+        """Whether the old cluster did not have an object in the first pass."""
+        return self._first_listing is not None and self._first_listing.lacks(key)
 
     def _harmful(
         self, changes: Iterable[Change], source: Content, destination: Content, visibility: Visibility

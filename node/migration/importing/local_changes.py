@@ -1,8 +1,11 @@
-"""Finds the objects that were changed in this cluster since an import wrote them, according to its history."""
+"""Finds the objects that were changed in this cluster since its first import, according to its history.
+
+An import may write an object only if the history shows that nobody else has. If it cannot tell, the object is kept.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
@@ -11,7 +14,7 @@ from node.api.client.errors import ApiError
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import INTENTION, KEY, Row
 from node.backend.protocol import history_rpcs as h
-from node.migration.importing.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped
+from node.migration.importing.rows import HIDDEN, METHOD, NODE, QUERY, RULE, TOKEN, RowKey, Skipped, key_of
 from raftstate.state.global_objects import LOCAL_KINDS
 
 if TYPE_CHECKING:
@@ -19,18 +22,28 @@ if TYPE_CHECKING:
 
 OBJECTS_PER_READ = 64
 URL_CHARS_MAX = 4000
+_NOT_FOUND = 404
 _NO_HISTORY = 501
+_ANY_INDEX = h.END[0]
 _HISTORY_KINDS = {METHOD: h.AUTH_METHOD, NODE: h.NODE, QUERY: h.QUERY, RULE: h.BINDING_RULE}
 _LOCAL_KINDS = LOCAL_KINDS | {KEY, METHOD, NODE, QUERY, RULE}
-_ADVICE = "so it is kept. To import Consul's version, add -overwrite"
-_CHANGED = f"it was changed or deleted here since the last import, {_ADVICE}"
-_UNKNOWN = f"the history no longer shows whether it was changed here since the last import, {_ADVICE}"
+_ADVICE = "To import Consul's version, add -overwrite"
+_CHANGED = f"it was changed or deleted here since the first import, so it is kept. {_ADVICE}"
+_UNKNOWN = f"the history no longer shows whether it was changed or deleted here after an earlier import. {_ADVICE}"
+
+
+class _Start(NamedTuple):
+    """Where the local changes begin. See `h.ImportStart`."""
+
+    import_index: int = 0
+    unknown_until: int = 0
+    """Up to this index, the history does not explain the present state, although it may have no gap."""
 
 
 class _Write(NamedTuple):
     """One change of an object in the history."""
 
-    action: str
+    log_index: int
     node: str
     is_import: bool
 
@@ -39,19 +52,36 @@ class _Past(NamedTuple):
     """An object's changes, the newest first."""
 
     writes: list[_Write]
-    is_complete: bool
+    missing_until: int
+    """Changes up to this index may be missing."""
 
 
-def local_changes(api: ApiClient, changes: Sequence[Change], primary: str) -> Iterator[Skipped]:
-    """Yield the changes of an import that would undo a later write to this cluster. Raises UserFacingError.
+def mark_first_import(api: ApiClient, primary: str, *, overwrites: bool) -> Iterator[str]:
+    """Record in each affected datacenter that it was imported into. Yield a warning where that fails."""
+    for client in (api, api.copy_with(datacenter=primary)) if primary else (api,):
+        try:
+            client.history.mark_import_start(overwrites=overwrites)
+        except ApiError as error:
+            yield (
+                f"this import cannot be recorded ({error}). If it is the first one, a later import may overwrite "
+                "what you change in Lictor meanwhile. To record it, import with a token that has operator:write, "
+                "once all servers run this release"
+            )
+
+
+def local_changes(
+    api: ApiClient, changes: Sequence[Change], primary: str, is_new: Callable[[RowKey], bool]
+) -> Iterator[Skipped]:
+    """Yield the changes of an import that may undo a write to this cluster. Raises UserFacingError.
 
     ``primary``: the datacenter from which this one replicates, if any. Only its history has the earlier writes of
     global objects, and tells which were an import's.
+    ``is_new``: whether an object is known to have been created in the old cluster since the earlier imports.
     """
-    yield from _judge(api, [change for change in changes if not (primary and _is_global(change.row))])
+    yield from _judge(api, [change for change in changes if not (primary and _is_global(change.row))], is_new)
     if global_changes := [change for change in changes if primary and _is_global(change.row)]:
         try:
-            yield from _judge(api.copy_with(datacenter=primary), global_changes)
+            yield from _judge(api.copy_with(datacenter=primary), global_changes, is_new)
         except ApiError as error:
             reason = (
                 f"the history of the primary datacenter {primary} cannot be read ({error}). Import again with a "
@@ -64,13 +94,32 @@ def _is_global(row: Row) -> bool:
     return row.kind not in _LOCAL_KINDS and not (row.kind == TOKEN and row.fields.get("Local"))
 
 
-def _judge(api: ApiClient, changes: Sequence[Change]) -> Iterator[Skipped]:
+def _judge(api: ApiClient, changes: Sequence[Change], is_new: Callable[[RowKey], bool]) -> Iterator[Skipped]:
+    if not changes:
+        return
+    local_start, global_start = _read_starts(api)
     objects = [list(_objects_of(change)) for change in changes]
     pasts = _read_pasts(api, {name for names in objects for name in names})
     for change, names in zip(changes, objects, strict=True):
-        reasons = (_reason(change, name, pasts[name]) for name in names)
-        if reason := next(filter(None, reasons), ""):
-            yield Skipped(change.row.kind, change.row.name, reason, failed=True)
+        row = change.row
+        start = global_start if _is_global(row) else local_start
+        reasons = {_reason(row, name, pasts[name], start) for name in names}
+        replaces_nothing = change.before is None and is_new(key_of(row))
+        if _CHANGED in reasons:
+            yield Skipped(row.kind, row.name, _CHANGED, failed=True)
+        elif _UNKNOWN in reasons and not replaces_nothing:
+            yield Skipped(row.kind, row.name, _UNKNOWN, failed=True)
+
+
+def _read_starts(api: ApiClient) -> tuple[_Start, _Start]:
+    """Return where the local changes begin, for a datacenter's own objects and for the global ones."""
+    found = api.history.import_start().find(absent=(_NOT_FOUND, _NO_HISTORY))
+    if found is None:  # 0.14.0 has no marker, so every write that was not an import's counts
+        return _Start(), _Start()
+    start = _Start(found["Index"], found["RestoredIndex"])
+    if found["WasPromoted"]:  # the history of the former primary is missing here
+        return start, _Start(0, max(start.unknown_until, 1))
+    return start, start
 
 
 def _objects_of(change: Change) -> Iterator[str]:
@@ -81,6 +130,8 @@ def _objects_of(change: Change) -> Iterator[str]:
         name = name.replace(" => ", "/")
     if name:
         yield f"{_HISTORY_KINDS.get(row.kind, row.kind)}/{name}"
+    if row.kind == TOKEN and row.id == row.fields.get("SecretID"):  # the history hides such an ID
+        yield f"{h.TOKEN}/{HIDDEN}"
     if row.kind == NODE and change.before and change.after:
         before, after = (side.fields.get("Services", {}) for side in (change.before, change.after))
         for id in before.keys() | after.keys():
@@ -88,20 +139,17 @@ def _objects_of(change: Change) -> Iterator[str]:
                 yield f"{h.SERVICE}/{(before.get(id) or after[id])['Service']}"
 
 
-def _reason(change: Change, name: str, past: _Past) -> str:
+def _reason(row: Row, name: str, past: _Past, start: _Start) -> str:
     """Return why an object must be kept; empty if the import may write it."""
     is_instance = name.startswith(f"{h.SERVICE}/")
-    writes = [write for write in past.writes if not is_instance or write.node == change.row.name]
-    if not writes:
-        is_stored = change.before is not None and change.before.index > 1  # built-in objects have no history
-        return _UNKNOWN if is_stored and not (past.is_complete or is_instance) else ""
-    if writes[0].is_import:
+    known_after = max(past.missing_until, start.unknown_until)
+    last = next((write for write in past.writes if not is_instance or write.node == row.name), None)
+    if last is not None and last.is_import and last.log_index >= known_after:
         return ""
-    if any(write.is_import for write in writes):
+    # An instance counts even if it is older than the first import, which would remove it from its node.
+    if last is not None and not last.is_import and (last.log_index > start.import_index or is_instance):
         return _CHANGED
-    if is_instance:  # it was added here, to a node that the import would rewrite
-        return _CHANGED
-    return "" if past.is_complete or writes[-1].action in h.CREATIONS else _UNKNOWN  # it was never imported
+    return "" if known_after <= start.import_index else _UNKNOWN
 
 
 def _read_pasts(api: ApiClient, objects: set[str]) -> dict[str, _Past]:
@@ -112,7 +160,7 @@ def _read_pasts(api: ApiClient, objects: set[str]) -> dict[str, _Past]:
     for kind, names in by_kind.items():
         newest = api.history.entries({"kind": kind, "limit": "1", "brief": "true"}).find(absent=(_NO_HISTORY,))
         if newest is None or not newest["Entries"]:  # as before the first import, however large it is
-            pasts |= dict.fromkeys(names, _Past([], newest is None or not newest["Gaps"]))
+            pasts |= dict.fromkeys(names, _Past([], _missing_until(newest) if newest else 0))
             continue
         for group in _groups(names):
             pasts |= _read_group(api, group)
@@ -137,18 +185,26 @@ def _read_group(api: ApiClient, names: list[str]) -> dict[str, _Past]:
     """Read the changes of some objects. If the listing is truncated, read each half."""
     params = [("limit", str(h.ENTRIES_MAX)), ("brief", "true"), *(("object", name) for name in names)]
     listing = api.history.entries(params).fetch()
-    is_truncated = listing["More"] or any(entry["Omitted"] for entry in listing["Entries"])
-    if is_truncated and len(names) > 1:
+    truncated = [entry["Index"] for entry in listing["Entries"] if entry["Omitted"]]
+    if listing["More"]:
+        truncated.append(listing["Entries"][-1]["Index"])
+    if truncated and len(names) > 1:
         middle = len(names) // 2
         return _read_group(api, names[:middle]) | _read_group(api, names[middle:])
     writes = _writes_by_object(listing)
-    return {name: _Past(writes.get(name, []), not (is_truncated or listing["Gaps"])) for name in names}
+    missing_until = max([_missing_until(listing), *truncated])
+    return {name: _Past(writes.get(name, []), missing_until) for name in names}
+
+
+def _missing_until(listing: HistoryListing) -> int:
+    """Return the index at which the last gap ends. An agent of 0.14.0 does not tell it."""
+    return max((gap.get("LastIndex", _ANY_INDEX) for gap in listing["Gaps"]), default=0)
 
 
 def _writes_by_object(listing: HistoryListing) -> dict[str, list[_Write]]:
     writes: dict[str, list[_Write]] = {}
     for entry in listing["Entries"]:
         for change in entry["Changes"]:
-            write = _Write(change["Action"], change["Node"], entry.get("Imported", True))  # 0.13.0 does not tell
+            write = _Write(entry["Index"], change["Node"], entry["Imported"])
             writes.setdefault(change["Object"], []).append(write)
     return writes

@@ -70,7 +70,7 @@ operation.
 The importer marks its request IDs. What it creates or updates, and what a migration copies, is the starting point of
 those objects: ``why`` does not blame such a write, and no plan goes back beyond it. The mark counts only for a token
 with ``operator`` or ``acl`` write permission. Without ACLs any client can set it, so marked writes keep their values
-in listings.
+in listings. `imports` has the marker of the first import.
 
 Secrets
 -------

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 from node.api.client.subject import Params, Read, Subject
 
 if TYPE_CHECKING:
-    from node.api.client.results import HistoryListing, Purged, UndoResult
+    from node.api.client.results import HistoryListing, ImportStart, Purged, UndoResult
 
 SEARCH_S = 35.0
 UNDO_S = 900.0
@@ -40,3 +40,12 @@ class History(Subject):
     def purge(self, selector: Params) -> Purged:
         """Remove old values from all servers."""
         return cast("Purged", self._call("PUT", "/v1/history/purge", params=selector, takes_s=SEARCH_S))
+
+    def import_start(self) -> Read[ImportStart]:
+        """The index after which an import keeps the cluster's changes."""
+        return self._read("/v1/history/import")
+
+    def mark_import_start(self, *, overwrites: bool) -> ImportStart:
+        """Record that index, unless it is recorded."""
+        params = {"overwrite": "true"} if overwrites else {}
+        return cast("ImportStart", self._call("PUT", "/v1/history/import", params=params, takes_s=SEARCH_S))

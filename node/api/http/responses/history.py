@@ -64,6 +64,8 @@ class HistoryGap(Wire, frozen=True):
     since: str
     until: str
     reason: str
+    last_index: int = 0
+    """No write with a higher index is missing because of it."""
 
 
 class HistoryListing(Wire, frozen=True):

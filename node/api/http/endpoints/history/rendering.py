@@ -98,5 +98,5 @@ async def render_listing(ctx: Context, request: web.Request, found: h.Entries) -
         return from_fields_of(HistoryEntry, entry, changes=[render_change(item, policies) for item in entry.changes])
 
     entries = await THREAD.run(lambda: list(map(render, found.entries)))
-    gaps = [HistoryGap(time_text(gap.since), time_text(gap.until), gap.reason) for gap in found.gaps]
+    gaps = [HistoryGap(time_text(gap.since), time_text(gap.until), gap.reason, gap.last_index) for gap in found.gaps]
     return HistoryListing(entries, found.more, gaps, found.keeps_values, is_restricted(request), found.next_before)

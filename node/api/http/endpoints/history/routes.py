@@ -139,6 +139,20 @@ async def purge(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(await call_operator(ctx.unfiltered, rpcs.PurgeHistory(selector)))
 
 
+@routes.add("GET", "/v1/history/import", response=rpcs.ImportStart)
+async def import_start(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The index after which ``lictor import`` keeps this cluster's changes."""
+    _require_only(request)
+    return json_response(await call_operator(ctx.unfiltered, rpcs.GetImportStart()))
+
+
+@routes.add("PUT", "/v1/history/import", access=OPERATOR_WRITE, response=rpcs.ImportStart)
+async def mark_import_start(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Record that index before an import. With ``?overwrite``, record it even if the history is incomplete."""
+    _require_only(request, "overwrite")
+    return json_response(await call_operator(ctx.unfiltered, rpcs.MarkImportStart(_switch(request, "overwrite"))))
+
+
 def _require_only(request: web.Request, *names: str) -> None:
     if unknown := set(request.query) - {*names, *_COMMON}:
         raise BadRequest(f"unknown parameter {min(unknown)[:40]!r}; supported: {', '.join((*names, 'dc'))}")
