@@ -10,6 +10,8 @@ from node.config.consul.keys import KEYS, KINDS, NO_CLIENT_CERTIFICATES, OLD_NAM
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.suggestions import most_similar
 
+GRPC_VERIFY_KEY = "tls.grpc.verify_incoming"
+
 
 @dataclass
 class ParsedConfig:
@@ -21,6 +23,8 @@ class ParsedConfig:
     """The keys that Lictor does not need, grouped by reason."""
     other_keys: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     """For each of `OPEN_TABLES`: the values of the keys that are not declared."""
+    grpc_verify_key: str = ""
+    """The key with which Consul would require a client certificate for gRPC over TLS; empty if there is none."""
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -76,8 +80,16 @@ def classify_keys(config: Mapping[str, Any]) -> ParsedConfig:
     for name, value in flat.items():
         if name not in OLD_NAMES:
             _store(parsed, name, value)
+    parsed.grpc_verify_key = _grpc_verify_key(flat)
     _warn_of_combinations(parsed, flat)
     return parsed
+
+
+def _grpc_verify_key(flat: Mapping[str, Any]) -> str:
+    """In Consul, the older ``verify_incoming`` keeps gRPC from inheriting ``tls.defaults.verify_incoming``."""
+    inherits = GRPC_VERIFY_KEY not in flat and "verify_incoming" not in flat
+    key = "tls.defaults.verify_incoming" if inherits else GRPC_VERIFY_KEY
+    return key if flat.get(key) is True else ""
 
 
 def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None:
@@ -93,7 +105,7 @@ def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None
             "HTTPS does not require client certificates, because verify_incoming_https is false. Up to Consul 1.11, "
             "verify_incoming took precedence: to keep that, remove verify_incoming_https"
         )
-    inherits_verify = parsed.boolean("tls.defaults.verify_incoming") and "tls.grpc.verify_incoming" not in flat
+    inherits_verify = parsed.boolean("tls.defaults.verify_incoming") and GRPC_VERIFY_KEY not in flat
     if inherits_verify and parsed.integer("ports.grpc_tls") > 0:
         parsed.ignore("tls.defaults.verify_incoming (for gRPC)", NO_CLIENT_CERTIFICATES)
 

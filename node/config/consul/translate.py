@@ -20,7 +20,7 @@ from node.config.consul.host import Host
 from node.config.consul.joining import read_addresses, read_joining
 from node.config.consul.keys import KEYS
 from node.config.consul.limits import read_limits
-from node.config.consul.parsed_config import ParsedConfig, classify_keys
+from node.config.consul.parsed_config import GRPC_VERIFY_KEY, ParsedConfig, classify_keys
 from node.config.consul.tls_versions import read_tls_versions
 from node.config.node_name import default_node_name
 from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loopback, name_problem
@@ -107,6 +107,7 @@ class _Translation:
         issued_by_node_ca = self._https()
         self._peering_port()
         self._grpc_tls()
+        self._reject_open_xds()
         for target, origin, version in read_tls_versions(parsed):
             self._set(target, origin, version)
         self._acls()
@@ -491,6 +492,20 @@ class _Translation:
             reason = "without a port and a certificate, gRPC is served only in plaintext"
         if unused_keys := [key for key in keys if key in self._parsed.values]:
             self._parsed.notes.setdefault(reason, []).extend(unused_keys)
+
+    def _reject_open_xds(self) -> None:
+        """Reject a configuration in which only client certificates protect xDS, because Lictor asks for none."""
+        key = self._parsed.grpc_verify_key
+        ports = ["ports.grpc_tls"] if self._tables["node"].get("grpc_tls_port") else []
+        if key == GRPC_VERIFY_KEY and self._port("grpc", 0):  # up to Consul 1.13, this port has TLS
+            ports.append("ports.grpc")
+        if key and ports and not self._parsed.denies_by_default():
+            self._parsed.add_error(
+                key,
+                "Lictor does not ask xDS clients for a certificate, so any local program could get the private key "
+                f"of any service. Enable ACLs with acl.default_policy = deny, or set {' and '.join(ports)} to -1. "
+                f"To accept the risk, set {GRPC_VERIFY_KEY} = false",
+            )
 
     # Access, limits, logs
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from node.config.consul.keys import KEYS, RULES
+from node.config.consul.translate import InvalidConsulConfig
 from tests.support.consul.agent_files import agent_of
 
 
@@ -18,7 +19,7 @@ from tests.support.consul.agent_files import agent_of
         ({"acl_down_policy": "allow"}, "acl.down_policy"),
         ({"acl": {"default_policy": "deny"}}, "acl.default_policy"),
         ({"acl_token": "a", "acl": {"tokens": {"default": "b"}}}, "acl_token"),
-        ({"tls": {"grpc": {"verify_incoming": True}}}, "tls.grpc.verify_incoming"),
+        ({"tls": {"grpc": {"verify_incoming": True}}, "ports": {"grpc": -1}}, "tls.grpc.verify_incoming"),
         ({"verify_incoming": True, "ports": {"grpc_tls": 8503}}, "tls.defaults.verify_incoming (for gRPC)"),
         ({"connect": {"enabled": False}}, "connect.enabled"),
         ({"ui": False}, "ui_config.enabled"),
@@ -27,6 +28,42 @@ from tests.support.consul.agent_files import agent_of
 def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: str) -> None:
     (warning,) = agent_of(config, dev=True).warnings
     assert warning.startswith(f"{key} has no effect: ")
+
+
+VERIFIES = {"verify_incoming": True}
+FILES = {"cert_file": "/c.pem", "key_file": "/k.pem"}
+TLS_PORT = {"ports": {"grpc": -1, "grpc_tls": 8503}}
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}},
+        TLS_PORT | {"tls": {"defaults": FILES | VERIFIES}},
+        TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "verify_incoming": False},
+        TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "acl": {"enabled": True, "default_policy": "allow"}},
+        {"ports": {"grpc": 8502}, "tls": {"grpc": VERIFIES}},
+    ],
+)
+def test_xds_that_only_client_certificates_would_protect_is_an_error(config: dict[str, Any]) -> None:
+    with pytest.raises(
+        InvalidConsulConfig, match="verify_incoming: Lictor does not ask xDS clients for a certificate"
+    ):
+        agent_of(config, dev=True)
+    assert agent_of(config | {"acl": {"enabled": True, "default_policy": "deny"}}, dev=True).warnings
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        TLS_PORT | {"tls": {"defaults": FILES | VERIFIES, "grpc": {"verify_incoming": False}}},
+        TLS_PORT | FILES | VERIFIES,
+        TLS_PORT | {"tls": {"grpc": VERIFIES}},  # without a certificate, the port serves only peers
+        {"ports": {"grpc": 8502}, "tls": {"defaults": FILES | VERIFIES}},
+    ],
+)
+def test_xds_that_consul_leaves_open_or_that_is_not_served_needs_no_acls(config: dict[str, Any]) -> None:
+    assert agent_of(config, dev=True).node
 
 
 def test_values_that_match_existing_behaviour_get_no_warning() -> None:
