@@ -174,6 +174,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "replication from <primary> to datacenter <secondary> <progress>, so <secondary> may enforce outdated ACLs and intentions", action: "lictor status shows the details; check the bandwidth and the load on both leaders: lictor operator federation status -datacenter <secondary>"}
+      - alert: LictorFindingChangesDiscarded
+        expr: 'lictor_finding{code="changes-discarded", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "replication has discarded <count> change(s) that datacenter <name> had accepted, so a denied call or a deleted token may work again", action: "lictor status shows the details; list them: lictor operator federation discarded -datacenter <name>. Repeat those that you still want, then clear the list with -clear"}
       - alert: LictorFindingPeerHasCopy
         expr: 'lictor_finding{code="peer-has-copy", severity="problem"}'
         for: 1m

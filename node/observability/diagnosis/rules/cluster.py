@@ -402,6 +402,16 @@ def replication(evidence: Evidence) -> Iterator[Finding]:
             yield codes.REPLICATION_BEHIND(progress=progress, **args)
 
 
+@rule
+def discarded_changes(evidence: Evidence) -> Iterator[Finding]:
+    """The changes that replication has overwritten. They were meant for every datacenter, so each reports them."""
+    if (datacenters := evidence.datacenters) is None:
+        return
+    for name, status in datacenters.replication.items():
+        if count := status.get("DiscardedChanges"):
+            yield codes.CHANGES_DISCARDED(name=name, count=count)
+
+
 def blocked_replication(name: str, status: ReplicationStatus, cluster: str = "") -> Finding:
     """Return the finding for a secondary whose replication is blocked."""
     return codes.REPLICATION_BLOCKED(

@@ -39,6 +39,13 @@ def test_promotion_is_offered_to_a_failing_secondary_that_has_a_copy(lag_ms: int
     assert ("federation promote -datacenter dc2" in problem.remedy) == (lag_ms is not None)
 
 
+@pytest.mark.parametrize("state", ["replicating", "primary"])
+def test_discarded_changes_are_a_problem_in_every_datacenter(state: str) -> None:
+    for own, other in (("dc2", "dc1"), ("dc1", "dc2"), ("dc3", "dc2")):
+        assert problems(own, other, State=state, DiscardedChanges=1) == [("changes-discarded", DEGRADED)]
+        assert problems(own, other, State=state, DiscardedChanges=0) == []
+
+
 def test_a_failing_join_is_only_a_warning_while_the_links_work() -> None:
     assert problems("dc2", "dc1", "10.1.0.11: connection refused") == [("wan-join", WARNING)]
 
