@@ -22,4 +22,5 @@ def with_small_ca_bundle(small_ca_bundle: Path) -> Iterator[None]:
     """No unit test calls a public server, and each TLS context takes tenths of a second to parse the host's CAs."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SSL_CERT_FILE", str(small_ca_bundle))
+        patch.setenv("SSL_CERT_DIR", "")
         yield
