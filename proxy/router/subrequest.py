@@ -15,6 +15,7 @@ from proxy.errors import ProxyError
 from proxy.http.client import Client
 from proxy.http.counters import HttpCounters
 from proxy.http.exchange import Exchange
+from proxy.http.h1.upstream import response_parser
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Filter, Pipeline
 from proxy.message.head import CLIENT_CERT, RequestView
@@ -46,7 +47,7 @@ class Subrequest:
         self.done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Why the request failed; empty if it did not."""
         self._size = 0
-        self._parser: HttpResponseParser | None = HttpResponseParser(self)
+        self._parser: HttpResponseParser | None = response_parser(self)
 
     def finish(self, failure: str) -> None:
         """Record the outcome, unless there is one already."""

@@ -72,6 +72,8 @@ REFUSED = {
 CUT = {
     # Their heads had gone out: the client learns that the answer is not whole
     "chunk size with junk": CHUNKS + b"2x\r\nok\r\n0\r\n\r\n" + EVIL,
+    "chunk size of two words": CHUNKS + b"0 2\r\nok\r\n0\r\n\r\n" + EVIL,
+    "chunk size after a space": CHUNKS + b" 2\r\nok\r\n0\r\n\r\n" + EVIL,
     "chunk size signed": CHUNKS + b"-2\r\nok\r\n0\r\n\r\n" + EVIL,
     "chunk size overflow": CHUNKS + b"10000000000000002\r\nok\r\n0\r\n\r\n" + EVIL,
     "chunk with a bare LF": CHUNKS + b"2\nok\n0\n\n" + EVIL,
@@ -87,6 +89,14 @@ ONE = {
     "interim chunked": (
         b"HTTP/1.1 103 Early Hints\r\nTransfer-Encoding: chunked\r\n\r\n" + OK + b"Content-Length: 2\r\n\r\nok",
         b"HTTP/1.1 103 Early Hints\r\n\r\n" + OK + b"Content-Length: 2\r\n\r\nok",
+    ),
+    "spaces after a chunk's size": (
+        CHUNKS + b"1 \r\no\r\n0   \r\n\r\n" + EVIL,
+        OK + b"transfer-encoding: chunked\r\n\r\n1\r\no\r\n0\r\n\r\n",
+    ),
+    "a space before a chunk's extension": (
+        CHUNKS + b"1 ;a=b\r\no\r\n0\r\n\r\n" + EVIL,
+        OK + b"transfer-encoding: chunked\r\n\r\n1\r\no\r\n0\r\n\r\n",
     ),
     "204 with a length": (
         b"HTTP/1.1 204 No Content\r\nContent-Length: 44\r\n\r\n" + EVIL,

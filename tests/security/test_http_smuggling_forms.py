@@ -87,6 +87,7 @@ REFUSED = {
     "space and CRLF end the head": POST + b"X: a\r\n \r\n" + EVIL,
     "colon as the first line": b"GET / HTTP/1.1\r\n: a\r\nHost: a\r\n\r\n",
     "chunk size in capitals 0X": CHUNKED + b"0X1F\r\n" + EVIL + b"\r\n0\r\n\r\n",
+    "chunk size with a space": CHUNKED + b"1f \r\n" + EVIL + b"\r\n0\r\n\r\n",
     "chunk size with a tab": CHUNKED + b"1f\t\r\n" + EVIL + b"\r\n0\r\n\r\n",
     "chunk size with a comma": CHUNKED + b"1f,0\r\n" + EVIL + b"\r\n0\r\n\r\n",
     "chunk size quoted": CHUNKED + b'"1f"\r\n' + EVIL + b"\r\n0\r\n\r\n",

@@ -284,7 +284,7 @@ class UpstreamConnection(ChannelProtocol):
             return False
         parser = self._parser
         if parser is None:
-            parser = self._parser = HttpResponseParser(self)
+            parser = self._parser = response_parser(self)
         if self._rewriter is not None:
             return self._rewrite(self._rewriter, bytes(data), remaining)
         text = self._head_text if self.head is None else None
@@ -519,6 +519,16 @@ class UpstreamConnection(ChannelProtocol):
             elif self._translated and self._fields:
                 self.trailers = trailer_lines(self._fields)
             self._fields = []
+
+
+def response_parser(callbacks: object) -> HttpResponseParser:
+    """Return a parser that accepts spaces after a chunk's size, as Envoy's does. Some servers pad that field.
+
+    The size stays unambiguous, and the proxy writes its own framing. Requests get no such leniency.
+    """
+    parser = HttpResponseParser(callbacks)
+    parser.set_dangerous_leniencies(lenient_spaces_after_chunk_size=True)
+    return parser
 
 
 def coalesce(pieces: list[bytes]) -> list[bytes]:

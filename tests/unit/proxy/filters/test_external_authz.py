@@ -39,6 +39,12 @@ async def test_no_damaged_response_allows_a_request() -> None:
             decision(b"", status=status)
 
 
+async def test_an_authorizer_may_pad_the_size_of_a_chunk() -> None:
+    response = Subrequest("authz", NO_REQUEST)
+    response.write(b"HTTP/1.1 403 No\r\nTransfer-Encoding: chunked\r\n\r\n2  \r\nno\r\n0 \r\n\r\n")
+    assert (await response.done, response.status, response.body) == ("", 403, b"no")
+
+
 async def test_a_server_edits_the_request_but_not_its_framing() -> None:
     edits = {
         "headers": [{"header": {"key": name, "value": "1"}} for name in ("X-User", "Content-Length")],
