@@ -20,6 +20,12 @@ from proxy.mux.congestion import parse_tcp_info
 MIN_RATE_WINDOW_S = 60.0
 MIN_RATE_BYTES = 30_000
 """Minimum bytes that a client must send or read in each :data:`MIN_RATE_WINDOW_S` while a request waits for it."""
+CREDIT_WINDOWS_MAX = 4
+"""How many later windows a surplus can count toward.
+
+A client's kernel accepts a burst, and then nothing until the client has read most of it. With Linux's default buffer,
+that takes about four windows at the minimum rate.
+"""
 CLIENT_WAIT_S = 5.0
 """How long a request may wait for its client under memory pressure."""
 
@@ -54,7 +60,7 @@ class SlowClients:
             if connection.codec is None:
                 connection.terminate("it sent no request")
             else:
-                self._keep_watching(connection, now)
+                self._keep_watching(connection, now, _bytes_transferred(connection))
         for connection, (_, previous_bytes) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
             surplus = _bytes_transferred(connection) - previous_bytes - MIN_RATE_BYTES
@@ -64,12 +70,12 @@ class SlowClients:
                 continue
             if surplus >= 0 and connection.codec is not None:
                 connection.codec.client_is_reading()
-            # A client's kernel accepts data in bursts, so a surplus counts toward the next window.
-            self._keep_watching(connection, now, min(max(surplus, 0), MIN_RATE_BYTES))
+            self._keep_watching(connection, now, surplus)
         if self._upstream.cluster.memory.is_scarce:
             self._free_memory(now)
 
-    def _keep_watching(self, connection: HttpAppConnection, now: float, credit_bytes: int = 0) -> None:
+    def _keep_watching(self, connection: HttpAppConnection, now: float, surplus_bytes: int) -> None:
+        credit_bytes = min(max(surplus_bytes, 0), CREDIT_WINDOWS_MAX * MIN_RATE_BYTES)
         self._watched[connection] = (now + MIN_RATE_WINDOW_S, _bytes_transferred(connection) - credit_bytes)
 
     def _free_memory(self, now: float) -> None:

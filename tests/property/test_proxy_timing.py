@@ -140,7 +140,9 @@ TIMEOUTS = {
 
 @pytest.mark.parametrize("name", TIMEOUTS)
 @in_socket_time
-async def test_a_peer_that_makes_no_progress_is_closed_at_its_timeout(name: str) -> None:
+async def test_a_peer_that_makes_no_progress_is_closed_at_its_timeout(name: str, monkeypatch) -> None:
+    # The credit depends on the kernel's buffers. tests/unit/proxy/listeners/test_slow_clients.py has its bound.
+    monkeypatch.setattr("proxy.listeners.slow_clients.CREDIT_WINDOWS_MAX", 0)
     case, request, timeout_s = TIMEOUTS[name]
     async with serving(case) as server, proxies(case, server.port, None) as path, connected(case, path.port) as wire:
         await wire.write(request)
