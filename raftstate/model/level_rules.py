@@ -86,6 +86,9 @@ class Rules(NamedTuple):
     restore_keeps_revocations: Annotated[bool, Since(10)]
     """Without this, a restore replaces the revocations with those of the backup."""
 
+    lower_case_takes_address: Annotated[bool, Since(11)]
+    """A virtual address belongs to ``db`` while that has a sidecar, even if ``DB`` was registered first."""
+
 
 @cache
 def rules_at(level: int) -> Rules:

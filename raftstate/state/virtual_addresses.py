@@ -138,7 +138,9 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
     """Return a service's row without its addresses; None if the service cannot be called through the mesh."""
     services, entries = store.services, store.config_entries.rows
     spellings = [item for item in services.destination_spellings.of(name) if item in services.by_destination]
-    if spellings and name not in spellings:
+    if name_key(name) in spellings and levels.rules_of(store).lower_case_takes_address:
+        name = name_key(name)  # apps resolve names in lower case
+    elif spellings and name not in spellings:
         name = spellings[0]
     has_endpoints = bool(spellings or gateways_to(store, name)[0])
     defaults = find_entry(store, "service-defaults", name)

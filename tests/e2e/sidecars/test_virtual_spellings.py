@@ -22,8 +22,10 @@ from tests.support.promises import eventually
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("registered", "called"), [(["db", "DB"], {"db"}), (["DB", "db"], {"DB", "db"})])
-async def test_no_capitalized_spelling_takes_all_calls_to_a_virtual_address(
+@pytest.mark.parametrize(
+    ("registered", "called"), [(["db", "DB"], {"db"}), (["DB", "db"], {"db"}), (["DB", "Db"], {"DB", "Db"})]
+)
+async def test_the_spelling_in_lower_case_gets_the_calls_to_a_virtual_address(
     tmp_path: Path, registered: list[str], called: set[str]
 ) -> None:
     async with cluster(tmp_path, servers=1, clients=0) as running:

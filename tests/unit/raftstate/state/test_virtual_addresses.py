@@ -241,3 +241,18 @@ def test_a_sidecars_tagged_address_outlasts_it() -> None:
     assert services(log)["plain"].manual_addresses == ("10.9.0.5",)
     log.service("n1", "proxy", "proxy", **fields)
     assert services(log)["plain"].manual_addresses == ()
+
+
+def test_the_spelling_in_lower_case_has_the_address_while_it_has_a_sidecar() -> None:
+    log = Log(10)
+    log.node("n1")
+    log.sidecar("n1", "first", "DB")
+    log.sidecar("n1", "second", "db")
+    address = services(log)["DB"].address
+    log.do(c.KVSet(KEY, b"11"))
+    assert services(log)["db"].address == address
+    log.do(c.DeregisterService("n1", "second"))
+    assert services(log)["DB"].address == address
+    log.sidecar("n1", "second", "db")
+    log.sidecar("n1", "third", "DB")
+    assert services(log)["db"].address == address
