@@ -79,8 +79,20 @@ async def test_allow_keeps_the_jwt_that_other_callers_need(empty: Node, page: Pa
     assert (made["Action"], made["Description"], made["JWT"]["Providers"][0]["Name"]) == ("allow", "not yet", "login")
 
 
+async def test_audit_mode_is_not_mentioned_after_it_has_ended(empty: Node, page: Page) -> None:
+    pairs = [meshes.audited("web", "api", 2.0)]
+    backend_of(empty).traffic = meshes.traffic(pairs, [meshes.sidecar("api") | {"Intentions": "audit"}])
+    await page.goto("/ui/mesh")
+    mentions = page.get_by_label(re.compile("allowed by audit mode"))
+    await expect(mentions.first).to_be_attached()
+    backend_of(empty).traffic = meshes.traffic(pairs, [meshes.sidecar("api")])
+    await expect(mentions).to_have_count(0)
+    await expect(page.get_by_text("allowed only by audit mode")).to_have_count(0)
+
+
 async def test_calls_allowed_only_by_audit_mode_are_shown(empty: Node, page: Page) -> None:
-    shown = meshes.traffic([meshes.audited("web", "api", 2.0), meshes.pair("web", "db", 1.0)])
+    pairs = [meshes.audited("web", "api", 2.0), meshes.pair("web", "db", 1.0)]
+    shown = meshes.traffic(pairs, [meshes.sidecar("api") | {"Intentions": "audit"}])
     backend_of(empty).traffic = shown
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")

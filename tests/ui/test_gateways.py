@@ -279,7 +279,7 @@ async def test_partly_rejected_calls_and_missing_data_are_shown_as_such(shop: No
     await page.goto("/ui/mesh")
     await expect(page.locator(".edge")).to_have_class(re.compile("^edge warn(?!.*refused)"))
     await page.goto("/ui/services/cart")
-    await expect(page.locator(".card", has_text="Called by")).to_contain_text("6.5/s, 1.5/s rejected")
+    await expect(page.locator(".card", has_text="Called by")).to_contain_text("6.5/s, 1.5 rejected attempts/s")
     await expect(page.get_by_role("region", name="Live tap").get_by_text("cannot be tapped")).to_be_visible()
 
     history = to_builtins(replace(meshes.history(0.0), unreachable_servers=1))

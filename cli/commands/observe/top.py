@@ -182,16 +182,16 @@ def denial_line(pair: PairTraffic) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, cause = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
+    plural = "" if count == 1 else "s"
     if audited:
-        outcome = "Allowed only by audit mode"
+        outcome = f"Allowed only by audit mode {count} time{plural}"
     elif _is_undelivered(pair):
-        outcome = "Failed"
+        outcome = f"Failed {count} time{plural}"
     else:
-        outcome = "Denied"
-    times = f"{count} time{'' if count == 1 else 's'}"
+        outcome = f"Denied {count} attempt{plural}"  # a TCP call tries several instances, and each one counts it
     is_unnamed = "@" in pair["Source"] and pair["Source"] not in cause["Text"]  # intentions name no datacenter
     caller = f" (caller: {pair['Source']})" if is_unnamed else ""
-    return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}{caller}.")
+    return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome}{caller}.")
 
 
 def plaintext_lines(permissive: Iterable[dict[str, Any]]) -> Iterator[str]:

@@ -40,7 +40,7 @@ def test_services_sum_their_callers_and_the_busiest_is_first() -> None:
     assert [service["Service"] for service in view.services] == ["db", "api", "[red]web"]
     assert cells(view.services[1]) == ("api", "1/2", 2, "3.0", "0.5", "0.0", "2.0", "9.0", 2)
     assert (cells(view.services[0])[4], *cells(view.services[0])[6:8]) == ("-", "-", "-"), "of TCP none is measured"
-    assert [denial_line(each) for each in view.denied] == ["10:20:30  No intention covers it. Denied 7 times."]
+    assert [denial_line(each) for each in view.denied] == ["10:20:30  No intention covers it. Denied 7 attempts."]
 
 
 def test_a_service_whose_calls_are_not_reported_does_not_look_idle() -> None:
@@ -75,4 +75,4 @@ def test_calls_that_reach_no_instance_are_not_listed_as_denied() -> None:
 
 def test_a_denied_caller_in_another_datacenter_is_named() -> None:
     denied = pair("web@dc1", "db", 0.0, Refusals=2, LastRefusal="2026-01-01T10:20:30.000Z")
-    assert denial_line(denied) == "10:20:30  No intention covers it. Denied 2 times (caller: web@dc1)."
+    assert denial_line(denied) == "10:20:30  No intention covers it. Denied 2 attempts (caller: web@dc1)."

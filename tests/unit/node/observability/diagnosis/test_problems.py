@@ -306,9 +306,27 @@ def test_a_failover_target_that_serves_calls_is_named(target: dict[str, str], na
         assert [item.level for item in found([failed, served | change], entries=entries)] == [STOPPED]
 
 
+@pytest.mark.parametrize(
+    ("modes", "entry_mode", "is_reported"),
+    [
+        (["audit"], "audit", True),
+        (["enforce", "audit"], "enforce", True),
+        (["enforce"], "enforce", False),
+        ([], "audit", True),
+        ([], "enforce", False),
+    ],
+)
+def test_audited_calls_are_reported_only_while_audit_mode_lasts(modes, entry_mode, is_reported) -> None:
+    proxies = [meshes.sidecar("api", f"n{number}") | {"Intentions": mode} for number, mode in enumerate(modes)]
+    entries = {("proxy-defaults", "global"): {"Meta": {"lictor-intentions": entry_mode}}}
+    rows = found(traffic=meshes.traffic([meshes.audited("web", "api", 2.0)], proxies), entries=entries)
+    assert ("audited" in {one.cause for one in rows}) == is_reported
+
+
 def test_warnings_come_last() -> None:
     clock = Check("n1", f"{NODE_WARNING}clock", status="warning", output="the clock of n1 is 9 s behind")
-    traffic = meshes.traffic([meshes.audited("web", "api", 2.0)], [meshes.sidecar("api", trouble="no certificate")])
+    proxy = meshes.sidecar("api", trouble="no certificate") | {"Intentions": "audit"}
+    traffic = meshes.traffic([meshes.audited("web", "api", 2.0)], [proxy])
     rows = found(checks=[clock], traffic=traffic | {"Silent": ["n7"]})
     assert {one.level for one in rows} == {WARNING}
     assert sorted(one.cause for one in rows) == ["audited", "sidecar", "silent", "warning"]

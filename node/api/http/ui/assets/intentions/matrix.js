@@ -110,7 +110,7 @@ export function matrix(open, verdictsFor) {
     const reason = reasonOf(own, decided, result, isPartial);
     const needsJwt = Boolean(decided && withJwt(decided));
     const isAudited = audited.has(destination) && !locate(source).peer && (verdict !== "allow" || needsJwt || Boolean(decided?.Ports));
-    const flow = live ? `, ${rate(live)} ${refused ? "rejected" : "calls"} per second` : calls ? ", calls were seen" : "";
+    const flow = live ? `, ${rate(live)} ${refused ? "rejected attempts" : "calls"} per second` : calls ? ", calls were seen" : "";
     const exceptions = winners.map(describeOverride);
     const text = [`${displayName(source)} → ${displayName(destination)}: ${result === "deny" && verdict !== "deny" ? "allowed for some instances. Otherwise, " : ""}${reason}${flow}`, ...exceptions, isAudited && notEnforced([destination])].filter(Boolean).join(". ");
     const signature = `${state}|${text}`;

@@ -23,10 +23,10 @@ const figures = (effect, traffic) => {
   if (effect.Path) return `${effect.Method} ${effect.Path}`;
   // The page has the rates of only one datacenter.
   const pair = effect.Datacenter ? null : traffic?.Pairs.find((one) => one.Source === effect.Source && one.Destination === effect.Destination);
-  if (pair?.RefusalsPerSecond) return `${rate(pair.RefusalsPerSecond)} rejected/s`;
+  if (pair?.RefusalsPerSecond) return `${rate(pair.RefusalsPerSecond)} rejected attempts/s`;
   if (pair?.CallsPerSecond) return `${rate(pair.CallsPerSecond)} calls/s`;
   if (effect.Datacenter && !effect.Calls) return effect.Effect === "allowed" ? "rejected calls" : "open connections";
-  return plural(effect.Calls || pair?.Refusals || 0, "call");
+  return !effect.Calls && pair?.Refusals ? plural(pair.Refusals, "attempt") : plural(effect.Calls || 0, "call");
 };
 
 /** Return the difference from `before` to `after`, as the body for `/v1/mesh/simulate`. */

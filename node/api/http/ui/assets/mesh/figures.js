@@ -5,8 +5,6 @@ import { onStatus } from "../status.js";
 
 const ERRORS_WARN = 0.01;
 const ERRORS_FAIL = 0.2;
-const RECENT_MS = 15 * 60 * 1000;
-const REPORT_DELAY_MS = 15000;
 
 /** Sum the statistics of pairs. Latencies take the maximum. */
 export function total(pairs) {
@@ -85,14 +83,15 @@ export const unreportedServices = (traffic) => new Set((traffic?.Sidecars ?? [])
 export const NOT_REPORTED = "Not reported: Envoy does not report the calls that it allows.";
 export const COUNTED_BY_CALLERS = "Envoy does not report the calls that it allows, so only HTTP requests from Lictor's own sidecars and gateways are shown.";
 
-const deniedPairs = new Set();
+const pairsWith = (troubles, cause) =>
+  new Set(troubles.filter(({ Cause }) => Cause === cause).flatMap((one) => [one.Source, ...one.Callers].map((caller) => `${caller}\n${one.Service}`)));
+let deniedPairs = new Set();
+let auditedPairs = new Set();
 
 // A rate falls to zero between rare calls, while the servers keep reporting the denial. This listener precedes those of the views.
 onStatus(({ Troubles }) => {
-  deniedPairs.clear();
-  for (const one of Troubles.filter(({ Cause }) => Cause === "denied")) {
-    for (const caller of [one.Source, ...one.Callers]) deniedPairs.add(`${caller}\n${one.Service}`);
-  }
+  deniedPairs = pairsWith(Troubles, "denied");
+  auditedPairs = pairsWith(Troubles, "audited");
 });
 
 /** Whether a problem says something about the health of its service. A denial is a matter of one pair. */
@@ -107,9 +106,8 @@ export const isRejected = (pair) => pair.RefusalsPerSecond > 0 || deniedPairs.ha
 /** Whether all of a pair's calls are rejected. A rate limit, or an intention with permissions, lets some through. */
 export const isBlocked = (pair) => isRejected(pair) && !(pair.RefusalsPerSecond > 0 && pair.CallsPerSecond > 0);
 
-/** Whether a pair's latest calls passed only because of audit mode. Calls are counted a few seconds late. */
-export const isAudited = (pair) =>
-  Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORT_DELAY_MS;
+/** Whether a pair's calls pass only because of audit mode. */
+export const isAudited = (pair) => auditedPairs.has(`${pair.Source}\n${pair.Destination}`);
 
 /** Return the tone: bad if all calls are rejected or many fail, warn for some rejections, errors and audited calls, otherwise live, or still if idle. */
 export function tone({ blocked, refused, audited, failureShare, calls, active }) {
@@ -124,7 +122,7 @@ export function describeFigures(figures) {
   if (figures.connections) phrases.push(plural(figures.connections, "open connection"));
   if (figures.bytes) phrases.push(`${size(figures.bytes)} per second`);
   if (figures.errorShare) phrases.push(`${share(figures.errorShare)} errors`);
-  if (figures.refusals) phrases.push(`${rate(figures.refusals)} rejected per second`);
+  if (figures.refusals) phrases.push(`${rate(figures.refusals)} rejected attempts per second`);
   else if (figures.refused) phrases.push("rejected");
   if (figures.audited) phrases.push("allowed by audit mode");
   if (figures.p99) phrases.push(`p99 latency ${ms(figures.p99)}`);

@@ -41,7 +41,7 @@ export function pairPanel(pair, samples) {
     h(
       "dl",
       { class: "figures" },
-      refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
+      refused && figure("Rejected attempts", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
         figure(figures.connections ? "New connections" : "Calls", `${rate(figures.calls)}/s`),
         figure("Errors", formatErrorRate(figures), tone({ ...figures, blocked: false, refused: false, audited: false })),
@@ -54,7 +54,7 @@ export function pairPanel(pair, samples) {
     h(
       "dl",
       { class: "terms" },
-      h("dt", {}, "Total"), h("dd", {}, `${plural(pair.Calls, "call")}, ${plural(pair.Errors, "error")}, ${count(pair.Refusals)} rejected`),
+      h("dt", {}, "Total"), h("dd", {}, `${plural(pair.Calls, "call")}, ${plural(pair.Errors, "error")}, ${plural(pair.Refusals, "rejected attempt")}`),
       pair.LastCall && [h("dt", {}, "Last call"), h("dd", {}, ago(pair.LastCall))],
       pair.LastError && [h("dt", {}, "Last error"), h("dd", {}, ago(pair.LastError), pair.FailedBy && `: ${pair.FailedBy}`, pair.FailedOn && ` (on ${pair.FailedOn})`)],
       pair.LastRefusal && [h("dt", {}, "Last rejection"), h("dd", {}, ago(pair.LastRefusal), !refused && pair.RefusedBy.Text && `: ${pair.RefusedBy.Text}`)],

@@ -187,7 +187,7 @@ export async function show(page) {
       totals,
       figure("Calls", sum ? `${rate(sum.calls)}/s` : unknown),
       figure("Errors", sum ? formatErrorRate(sum) : unknown, sum?.failureShare >= 0.01 ? "warn" : null),
-      figure("Rejected", sum ? `${rate(sum.refusals)}/s` : unknown, sum?.refusals ? "bad" : null),
+      figure("Rejected attempts", sum ? `${rate(sum.refusals)}/s` : unknown, sum?.refusals ? "bad" : null),
       figure("Active", gaps.traffic ? unknown : count(sum.active)),
       figure(gaps.services?.isHidden ? "Visible services" : "Services", count(shown.all.length)),
     );

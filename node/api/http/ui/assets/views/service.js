@@ -143,14 +143,14 @@ function instanceHealth(rows, gap) {
 
 function describeIncoming(figures) {
   const { calls, refusals, measured } = figures;
-  return [formatLoad(figures), calls > 0 && measured && `${formatErrorRate(figures)} errors`, refusals > 0 && `${rate(refusals)}/s rejected`].filter(Boolean).join(", ");
+  return [formatLoad(figures), calls > 0 && measured && `${formatErrorRate(figures)} errors`, refusals > 0 && `${rate(refusals)} rejected attempts/s`].filter(Boolean).join(", ");
 }
 
 function callRow(pair, name, kind) {
   const figures = total([pair]);
   const numbers = figures.blocked
     ? badge("Rejected", "bad")
-    : [formatLoad(figures), figures.refusals > 0 && `${rate(figures.refusals)}/s rejected`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
+    : [formatLoad(figures), figures.refusals > 0 && `${rate(figures.refusals)} rejected attempts/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
   return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRejected(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }
