@@ -83,7 +83,7 @@ async def test_audit_mode_is_not_mentioned_after_it_has_ended(empty: Node, page:
     pairs = [meshes.audited("web", "api", 2.0)]
     backend_of(empty).traffic = meshes.traffic(pairs, [meshes.sidecar("api") | {"Intentions": "audit"}])
     await page.goto("/ui/mesh")
-    mentions = page.get_by_label(re.compile("allowed by audit mode"))
+    mentions = page.get_by_role("button", name=re.compile("allowed by audit mode"))
     await expect(mentions.first).to_be_attached()
     backend_of(empty).traffic = meshes.traffic(pairs, [meshes.sidecar("api")])
     await expect(mentions).to_have_count(0)
