@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from node.agent import app_checks
+from node.agent.boot import BootRecord
 from node.agent.checks import outage
 from node.agent.checks.outage import Outage
 from node.backend.acl.access_control import without_acls
@@ -295,3 +296,17 @@ async def test_it_outlasts_the_agent_but_not_the_instance(tmp_path: Path, app: A
     async with registered(tmp_path, app.port) as node:
         assert not has_check(node)
         assert not node.agent.store.load_app_checks()
+
+
+async def test_a_result_from_before_a_reboot_does_not_count(
+    tmp_path: Path, app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with registered(tmp_path, app.port) as node, sidecar(node, app.port):
+        await expect(node, "passing")
+    app.stop()
+    monkeypatch.setattr(outage, "GRACE_S", 3600.0)
+    monkeypatch.setattr(BootRecord, "has_rebooted", True)
+    async with serving(tmp_path) as node:
+        assert node.agent.local.checks[CHECK].row.status == "critical"
+        app.start()
+        await expect(node, "passing")
