@@ -18,14 +18,13 @@ from node.api.http.reads.call_evidence import (
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
 from node.api.http.reads.entry_effects import ComparedEntries, compare_entries, entry_effects, hidden_entry_effects
-from node.api.http.reads.lists import list_response
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest
-from node.api.http.responses.respond import filtered_by_acls
+from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.api.http.writes.writing import body_as
-from node.backend.fairness.scheduler import pause
+from node.backend.fairness.scheduler import BATCH_ROWS, pause
 from node.backend.new_defaults import as_looked_up
 from node.backend.protocol.call_rpcs import EGRESS, RememberedPair, ServiceEvidence
 from node.backend.selection.gateways import entries_of
@@ -51,7 +50,7 @@ from raftstate.entries.kinds import unknown_kind
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import ALLOW, DENY, WILDCARD, Intention
 from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
-from raftstate.model.wire import Wire
+from raftstate.model.wire import Wire, to_json
 
 OUTSIDE = "(outside the mesh)"
 
@@ -117,7 +116,17 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
             result = _combined({ctx.datacenter: result} | shared.results, unchecked)
     headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
     headers |= {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS, ENTRIES_JUDGED_HEADER: "true"}
-    return await list_response(result.effects, list, headers)
+    return json_response(await _encoded(result.effects), headers=headers)
+
+
+async def _encoded(effects: list[Effect]) -> bytes:
+    """Return the rows as JSON, and empty their list. Freeing half a million at once would stall the node."""
+    parts: list[bytes] = []
+    while effects:
+        parts += (b",", to_json(effects[-BATCH_ROWS:])[1:-1])
+        del effects[-BATCH_ROWS:]
+        await pause()
+    return b"".join((b"[", *reversed(parts[1:]), b"]"))
 
 
 async def _proposal_of(ctx: Context, body: SimulateBody) -> Proposal:
@@ -201,13 +210,13 @@ async def _predict(
     called = {pair.destination for pair in by_request}
     detailed = await calls_with_paths(ctx, origin, called, {pair.source for pair in by_request})
     hidden_paths.update(called - detailed.keys())
-    with_paths = {(pair.source, pair.destination): pair for rows in detailed.values() for pair in rows}
-    pairs = [with_paths.get((pair.source, pair.destination), pair) for pair in pairs]
+    with_paths = {(pair.source, pair.destination): pair for name in list(detailed) for pair in detailed.pop(name)}
     pairs.sort(key=lambda pair: (pair.source, pair.destination))
     open_pairs = set(known.open)
     found: dict[Effect, None] = {}
     for pair in pairs:
-        seen = seen_pair(pair, is_open=(pair.source, pair.destination) in open_pairs)
+        key = pair.source, pair.destination
+        seen = seen_pair(with_paths.pop(key, pair), is_open=key in open_pairs)  # its paths are freed in this step
         found |= dict.fromkeys(prediction.effects([seen]))
         await pause()
     doubts = prediction.doubts(viewer.gaps(known, since, now))
