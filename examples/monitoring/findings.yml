@@ -178,7 +178,7 @@ groups:
         expr: 'lictor_finding{code="changes-discarded", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "replication has discarded <count> change(s) that datacenter <name> had accepted, so a denied call or a deleted token may work again", action: "lictor status shows the details; list them: lictor operator federation discarded -datacenter <name>. Repeat those that you still want, then clear the list with -clear"}
+        annotations: {summary: "replication has discarded <count> change(s) that datacenter <name> had accepted, so a denied call or a deleted token may work again", action: "lictor status shows the details; list them: lictor operator federation discarded -datacenter <name>; repeat those that you still want, and then clear the list with -clear"}
       - alert: LictorFindingPeerHasCopy
         expr: 'lictor_finding{code="peer-has-copy", severity="problem"}'
         for: 1m

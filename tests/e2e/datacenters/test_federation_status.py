@@ -29,6 +29,7 @@ REPAIRS = {
     Advice("cluster._REJOIN", "join"),
     Advice("cluster._PROMOTE", "operator federation promote"),
     Advice("cluster._OVERWRITE", "operator federation replicate"),
+    Advice("cluster.CHANGES_DISCARDED", "operator federation discarded"),
 }
 INSPECTIONS = {"operator federation status", "status"}
 """What this file covers, for ``tests/gate/test_advice.py``."""
@@ -209,6 +210,10 @@ async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: 
         assert await problems(dc2, "replication-blocked") == [problem]
         assert "only-here" in await lictor(dc1, *advised(problem, "operator federation status"))
         await lictor(dc1, *advised(problem, "operator federation replicate"))
+        (problem,) = await problems(dc1, "changes-discarded")
+        listing = advised(problem, "operator federation discarded")
+        assert "only-here" in await lictor(dc1, *listing)
+        await lictor(dc1, *listing, "-clear")
         await problems(dc1)
         await problems(dc2)
 
