@@ -219,6 +219,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<reader> may lack the newest revocations of <publisher>, because they exceed <limit>. Those identities can then still call there", action: "lictor status shows the details; upgrade both clusters, and run in each: lictor upgrade -finalize"}
+      - alert: LictorFindingLeakedRootTrusted
+        expr: 'lictor_finding{code="leaked-root-trusted", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "a leaked root of the mesh CA is still trusted, because the leader waits for <waits_for>", action: "lictor status shows the details; this takes seconds. If it lasts, repair or expel those hosts. To retire the root anyway, which makes their calls fail: lictor ca rotate -leaked -force"}
+      - alert: LictorFindingLeakedRootNotDropped
+        expr: 'lictor_finding{code="leaked-root-not-dropped", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "a leaked root of the mesh CA is retired, but may still be trusted by <waits_for>", action: "lictor status shows the details; this takes seconds. If it lasts, repair those agents and proxies, or stop the proxies and expel their hosts"}
       - alert: LictorFindingProxyOutOfFiles
         expr: 'lictor_finding{code="proxy-out-of-files", severity="problem"}'
         for: 1m

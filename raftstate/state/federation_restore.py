@@ -6,8 +6,6 @@ ID of the cluster that took it, and would be useless in a rebuilt one.
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from raftstate.state.linked_trust import LINKED_REVOCATIONS, LINKED_TRUST, LinkedTrusts
@@ -16,7 +14,7 @@ from raftstate.state.peerings import PEERINGS, DeletedPeerings, Peerings
 from raftstate.state.replication import DISCARDED, RESTORED, STATE
 from raftstate.state.replication_tables import DiscardedChanges, ReplicationStates, replication_state
 from raftstate.state.store import Store
-from raftstate.state.table import Table
+from raftstate.state.table import copy_rows
 
 
 def keep_federation(restored: Store, replaced: Store, index: int) -> None:
@@ -24,23 +22,23 @@ def keep_federation(restored: Store, replaced: Store, index: int) -> None:
 
     The backup's role applies only in a cluster that has stored none, such as a rebuilt one.
     """
-    _copy_rows(replaced.of(Links), restored.of(Links))
+    copy_rows(replaced.of(Links), restored.of(Links))
     if restored.of(Links).rows:
         restored.changes.record({LINKS: index, RESTORED: index})
     if replaced.changed_at(PEERINGS):
         # A restore must not bring back a deleted peering or a used token. A rebuilt cluster gets the backup's.
         for table in (Peerings, DeletedPeerings):
-            _copy_rows(replaced.of(table), restored.of(table))
+            copy_rows(replaced.of(table), restored.of(table))
         restored.changes.record({PEERINGS: index})
-    _copy_rows(replaced.of(LinkedTrusts), restored.of(LinkedTrusts))
+    copy_rows(replaced.of(LinkedTrusts), restored.of(LinkedTrusts))
     if restored.of(LinkedTrusts).rows:
         restored.changes.record({LINKED_TRUST: index})
-    _copy_rows(replaced.linked_revocations, restored.linked_revocations)
+    copy_rows(replaced.linked_revocations, restored.linked_revocations)
     if replaced.changed_at(LINKED_REVOCATIONS) or restored.changed_at(LINKED_REVOCATIONS):
         restored.changes.record({LINKED_REVOCATIONS: index})
     state = replication_state(replaced)
     if state is not None:
-        _copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))
+        copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))
     if (state := state or replication_state(restored)) is not None:
         if state.is_secondary:
             # Synchronize all objects again, and record the restored ones that this overwrites.
@@ -49,10 +47,3 @@ def keep_federation(restored: Store, replaced: Store, index: int) -> None:
         restored.of(ReplicationStates).put("", replace(state, modify_index=index))
         restored.changes.record({STATE: index, DISCARDED: index})
     restored.undo_log.clear()
-
-
-def _copy_rows(source: Table[Any, Any], target: Table[Any, Any]) -> None:
-    for key in list(target.rows):
-        target.remove(key)
-    for key, row in source.rows.items():
-        target.put(key, row)

@@ -40,9 +40,9 @@ class LinkedTrusts(Table[str, LinkedTrust]):
         return without_unused_fields(row, since_level=10)
 
 
-def fingerprint(root_pem: str) -> str:
-    """Return the value with which a cluster acknowledges a root."""
-    return hashlib.sha256(root_pem.encode()).hexdigest()
+def fingerprint(*root_pems: str) -> str:
+    """Return the value with which a cluster acknowledges one or several roots."""
+    return hashlib.sha256("".join(root_pems).encode()).hexdigest()
 
 
 class LinkedCluster(NamedTuple):

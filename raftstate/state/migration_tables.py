@@ -91,7 +91,7 @@ def fence_write(store: Store, command: Any) -> None:
     """Raise Refused for a command that would make Lictor a second owner, or break the trust between both sides."""
     if migration_of(store) is None:
         return
-    if isinstance(command, c.AddCARoot | c.RetireCARoot | c.Revoke | c.RevokeOnNode):
+    if isinstance(command, c.AddCARoot | c.RetireCARoot | c.ReplaceLeakedRoots | c.Revoke | c.RevokeOnNode):
         raise Refused(CONFLICT, "Consul's proxies would not learn of this change: finish the migration first")
     if _uses_shared_data(command):
         raise Refused(CONFLICT, _NOT_FORWARDED)

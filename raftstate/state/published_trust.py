@@ -48,11 +48,16 @@ def roots(store: Store, cluster: str) -> ReadResult:
             trust = replace(
                 trust,
                 acknowledged_root=fingerprint(stored.roots[0]),
-                acknowledged_bundle=fingerprint("".join(stored.roots)),
+                acknowledged_bundle=fingerprint(*stored.roots),
                 acknowledged_revocations=stored.revocation_state,
             )
     exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
     return store.result(trust, ("ca-roots",), _REVOCATIONS, LINKED_TRUST, *exports)
+
+
+def bundle_fingerprint(store: Store) -> str:
+    """Return the value with which a linked cluster acknowledges exactly the current roots."""
+    return fingerprint(*(root.root_cert for root in certificate_authority.roots(store).value.roots))
 
 
 def revocations(store: Store, buckets: str) -> ReadResult:

@@ -161,6 +161,14 @@ def undo(undo_log: UndoLog) -> None:
     undo_log.clear()
 
 
+def copy_rows(source: Table[Any, Any], target: Table[Any, Any]) -> None:
+    """Replace a table's rows with those of another."""
+    for key in list(target.rows):
+        target.remove(key)
+    for key, row in source.rows.items():
+        target.put(key, row)
+
+
 def in_order[R](rows: Mapping[Any, R]) -> list[R]:
     """Return rows in the order of their keys."""
     return [rows[key] for key in sorted(rows)]

@@ -34,7 +34,7 @@ ELSEWHERE = {
     "POST /v1/peering/token", "POST /v1/peering/establish", "PUT /v1/agent/connect/dns/{id}",
     "PUT /v1/snapshot/status", "PUT /v1/operator/keys/recovery", "PUT /v1/operator/keys/import",
     "PUT /v1/agent/service-token", "PUT /v1/operator/debug/stall", "PUT /v1/operator/debug/slow",
-    "PUT /v1/operator/debug/host-partition",
+    "PUT /v1/operator/debug/host-partition", "PUT /v1/connect/ca/replace-leaked",
     "PUT /v1/connect/ca/external", "PUT /v1/connect/ca/external/csr", "PUT /v1/agent/connect/start-error/{id}",
 }  # fmt: skip
 """Endpoints that need a whole cluster, a sidecar or an identity provider, or have one field."""

@@ -39,6 +39,7 @@ from node.api.http.responses.mesh import ServiceLatency as ServiceLatency
 from node.api.http.responses.mesh import TokenUser as TokenUser
 from node.api.http.responses.mesh import UnappliedSetting as UnappliedSetting
 from node.backend.protocol.ca_rpcs import ExternalCaStatus as ExternalCaStatus
+from node.backend.protocol.ca_rpcs import RootClients as RootClients
 from node.backend.protocol.host_rpcs import Expelled as Expelled
 from node.backend.protocol.host_rpcs import JoinTokenInfo as JoinTokenInfo
 from node.backend.protocol.host_rpcs import ServiceToken as ServiceToken
@@ -1453,6 +1454,14 @@ class Obstacle(TypedDict):
 
     Object: str
     Reason: str
+
+
+class OldRoots(TypedDict):
+    """`node.api.http.endpoints.certificate_authority.OldRoots`."""
+
+    Step: str
+    TrustedUntil: dict[str, str]
+    WaitsFor: list[str]
 
 
 class OpenCalls(TypedDict):

@@ -142,6 +142,7 @@ QUERIES: dict[str, QuerySpec] = {
     "intentions.peers": QuerySpec(rules.INTENTIONS, row_key=_INTENTION, revokes_access=True, reports_index=True),
     "intentions.resolve": QuerySpec(rules.REFERENCE),
     "connect.roots": QuerySpec(rules.PUBLIC, CARoots, revokes_access=True, reports_index=True),
+    "connect.root_leak": QuerySpec(rules.PUBLIC),
     "connect.ca_config": QuerySpec(_OPERATOR),
     "connect.revocations": QuerySpec(
         rules.REVOCATIONS,

@@ -1,4 +1,4 @@
-"""The operator RPCs for the CAs' schedules, and for the external CA that signs the mesh's root."""
+"""The operator RPCs for the CAs' schedules, the mesh's old roots, and the external CA that signs its root."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from node.backend.protocol.declarations import (
     Reveals,
     Spec,
 )
+from node.backend.protocol.enforcement_rpcs import ProxyProblem
+from raftstate.model.wire import Wire
 
 
 def _change(name: str) -> Spec:
@@ -45,6 +47,59 @@ class GetCaSchedules(OperatorRpc[list[CaSchedule]], frozen=True):
     """Return one server's view of both CAs. Their certificates are public."""
 
     spec = Spec("ca.schedules", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
+
+
+class ReplaceLeakedRoot(OperatorRpc[dict[str, Any]], frozen=True):
+    """Like `RotateRoot`, and then end the trust in all older roots as soon as possible."""
+
+    spec = _change("ca.replace_leaked")
+    request_id: str = ""
+    is_forced: bool = False
+
+
+class RootRotation(Wire, frozen=True):
+    """What has to happen before only the active root is trusted."""
+
+    step: str = ""
+    """That of an unfinished `RootLeak`."""
+    trusted_until: dict[str, str] = {}
+    """By the ID of each old root that has not leaked: the earliest time at which it is retired."""
+    is_migrating: bool = False
+    """No root is retired during a migration from Consul."""
+    proxies: tuple[ProxyProblem, ...] = ()
+    clusters: tuple[str, ...] = ()
+    """The proxies and the linked clusters that the leader waits for."""
+
+
+class GetRootRotation(OperatorRpc[RootRotation], frozen=True):
+    """Return the leader's view of the old roots."""
+
+    spec = Spec(
+        "ca.rotation",
+        Callers.DATACENTERS,
+        OPERATOR_READ,
+        Retry.SAFE,
+        on_leader=True,
+        reveals=Reveals.CATALOG,
+        for_any_request=True,
+    )
+
+
+class RootClients(TypedDict):
+    """Who notices when a root is retired early. Each list has the names of services."""
+
+    Envoys: list[str]
+    Native: list[str]
+    Gateways: list[str]
+    """Those that present a certificate of the mesh's CA to their clients."""
+    AutoEncrypt: bool
+    """Whether agents may serve their API with such a certificate."""
+
+
+class ListRootClients(OperatorRpc[RootClients], frozen=True):
+    """Return them, as far as one server knows."""
+
+    spec = Spec("ca.clients", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE)
 
 
 class ExternalCaStatus(TypedDict):

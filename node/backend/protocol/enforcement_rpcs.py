@@ -122,8 +122,10 @@ class Origin(Wire, frozen=True):
     datacenter: str
     replicated_index: int = 0
     """The primary datacenter's index of the last change to the intentions or entries."""
-    revocation: tuple[str, str, str] | None = None
-    """The kind, service and value of the newest revocation."""
+    revocations: tuple[tuple[str, str, str], ...] = ()
+    """The keys of the revocations in the newest write. They can arrive in any order."""
+    roots: str = ""
+    """The fingerprint of all trusted roots."""
 
 
 class ProxyProblem(Wire, frozen=True):

@@ -189,6 +189,9 @@ class Evidence:
     upgrade: PendingUpgrade | None = None
     """None if no upgrade waits to be finalized, or the token may not read that."""
     ca_schedules: Sequence[CaSchedule] = ()
+    leak_step: str = ""
+    """The step of an unfinished replacement of leaked roots."""
+    leak_waits_for: Sequence[str] = ()
     reviewer_expiries: Mapping[str, float] = field(default_factory=dict)
     """By Kubernetes auth method: when its ``ServiceAccountJWT`` expires."""
     trusted_clusters: frozenset[str] = frozenset()

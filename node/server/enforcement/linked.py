@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Origin, Subject
+from raftstate.model.rows.certificates import RevocationKey
 from raftstate.model.rows.replication import ReplicationState
 from raftstate.model.values.clusters import cluster_of
-from raftstate.state.linked_trust import LINKED_TRUST, trusted_rows
+from raftstate.state.linked_trust import LINKED_REVOCATIONS, LINKED_TRUST, fingerprint, trusted_rows
+from raftstate.state.published_trust import bundle_fingerprint
 from raftstate.state.replication import STATE
 from raftstate.state.store import Store
 
-ARRIVAL_KEYS = (STATE, LINKED_TRUST)
+ARRIVAL_KEYS = (STATE, LINKED_TRUST, LINKED_REVOCATIONS)
 """The watch keys on which `has_arrived` depends."""
 
 
@@ -17,24 +19,33 @@ def origin_of(store: Store, datacenter: str, replication: ReplicationState, ques
     """Describe this datacenter's current state for the others."""
     own_index = store.global_changes.last_index or store.index_of([("intentions",)])
     index = replication.source_index if replication.is_secondary else own_index
-    rows = store.revocations.rows.values() if Subject.REVOCATIONS in question.subjects else ()
-    newest = max((row for row in rows if not row.is_expired), key=lambda row: row.create_index, default=None)
-    return Origin(datacenter, index, None if newest is None else (newest.kind, newest.service, newest.value))
+    revocations = _newest_revocations(store) if Subject.REVOCATIONS in question.subjects else ()
+    roots = bundle_fingerprint(store) if Subject.ROOTS in question.subjects else ""
+    return Origin(datacenter, index, revocations, roots)
+
+
+def _newest_revocations(store: Store) -> tuple[RevocationKey, ...]:
+    rows = store.revocations.rows.values()
+    newest_index = max((row.create_index for row in rows), default=0)
+    return tuple(row.key for row in rows if row.create_index == newest_index and not row.is_expired)
 
 
 def has_arrived(store: Store, replication: ReplicationState, question: GetEnforcement) -> bool:
     """Whether this datacenter has stored what the question is about."""
     if (origin := question.origin) is None:
         return True
-    if Subject.LINKED_TRUST in question.subjects and not _has_revocation(store, origin):
+    if Subject.LINKED_TRUST in question.subjects and not _has_trust(store, origin):
         return False
     is_replicated = Subject.INTENTIONS in question.subjects or Subject.GATEWAYS in question.subjects
     return not (is_replicated and replication.is_secondary) or replication.source_index >= origin.replicated_index
 
 
-def _has_revocation(store: Store, origin: Origin) -> bool:
+def _has_trust(store: Store, origin: Origin) -> bool:
     cluster = cluster_of(origin.datacenter)
-    if origin.revocation is None or (cluster, *origin.revocation) in store.linked_revocations.rows:
-        return True
-    rows = (row for trust in trusted_rows(store) if trust.cluster == cluster for row in trust.revocations)
-    return any((row.kind, row.service, row.value) == origin.revocation for row in rows)
+    trust = next((row for row in trusted_rows(store) if row.cluster == cluster), None)
+    if trust is None:
+        return not origin.revocations  # its proxies trust no root of that datacenter
+    if origin.roots not in ("", fingerprint(*trust.roots)):
+        return False
+    missing = {key for key in origin.revocations if (cluster, *key) not in store.linked_revocations.rows}
+    return missing <= {row.key for row in trust.revocations}

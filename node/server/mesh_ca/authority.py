@@ -10,7 +10,8 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -38,7 +39,7 @@ from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.durations import format_duration, parse_duration_s
 from raftstate.model.values.times import format_time
 from raftstate.state.certificate_authority import active_root
-from raftstate.state.commands import AddCARoot, Command, RetireCARoot, SetCAConfig
+from raftstate.state.commands import AddCARoot, Command, ReplaceLeakedRoots, RetireCARoot, SetCAConfig
 from raftstate.state.linked_trust import fingerprint
 from raftstate.state.request_ids import digest_of_request, with_digest
 from raftstate.state.store import Store
@@ -64,6 +65,20 @@ def _unexpired(pems: Iterable[str]) -> str:
     """Join certificates. Some clients reject a chain with an expired one, even if they do not need it."""
     now = utc_now()
     return "".join(pem for pem in pems if now < x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc)
+
+
+def _active_since(root: CARoot) -> datetime:
+    if root.renewed_at:
+        return datetime.fromisoformat(root.renewed_at)
+    return x509.load_pem_x509_certificate(root.root_cert.encode()).not_valid_before_utc
+
+
+type Wrap = Callable[[AddCARoot], Command]
+"""Returns the command that adds a root."""
+
+
+def _unchanged(command: AddCARoot) -> Command:
+    return command
 
 
 class Apply(Protocol):
@@ -200,15 +215,27 @@ class MeshCa:
         `request_id`. Raises Refused if another rotation came first, or if this server's clock is wrong.
         ``signed``: the `unused_root` to activate instead.
         """
+        root = await self._rotate(request_id, signed, b"rotate", _unchanged)
+        log.warning(
+            "ca: rotated to root %s; the old root stays trusted until its leaf certificates have expired", root.id
+        )
+        return root
+
+    async def replace_leaked(self, request_id: str, signed: Signed | None, *, is_forced: bool) -> CARoot:
+        """Like `rotate`, but mark all older roots as leaked.
+
+        The cross-signature gives a thief nothing, and lets new leaves work where the new root has not arrived.
+        """
+        root = await self._rotate(request_id, signed, b"leaked", partial(ReplaceLeakedRoots, is_forced=is_forced))
+        log.warning("ca: rotated to root %s; all older roots have leaked, and will be retired", root.id)
+        return root
+
+    async def _rotate(self, request_id: str | None, signed: Signed | None, kind: bytes, wrap: Wrap) -> CARoot:
         await self._require_agreed_clock()
         if request_id:  # each attempt generates another key
-            request_id = with_digest(request_id, digest_of_request(b"rotate"))
+            request_id = with_digest(request_id, digest_of_request(kind))
         async with self._roots_lock:
-            root = await self._add_root(self.active_signer(), request_id, signed)
-            log.warning(
-                "ca: rotated to root %s; the old root stays trusted until its leaf certificates have expired", root.id
-            )
-            return root
+            return await self._add_root(self.active_signer(), request_id, signed, wrap)
 
     async def rotate_automatically(self) -> None:
         """Activate a new root, and keep trusting the old one until it expires. Raises NodeError.
@@ -225,7 +252,7 @@ class MeshCa:
             log.warning("ca: rotated automatically to root %s; the old one ends at %s", root.id, old.root.not_after)
 
     async def _add_root(
-        self, old: Signer | None, request_id: str | None = None, signed: Signed | None = None
+        self, old: Signer | None, request_id: str | None = None, signed: Signed | None = None, wrap: Wrap = _unchanged
     ) -> CARoot:
         trust_domain = self._roots().trust_domain
         now = utc_now()
@@ -246,41 +273,48 @@ class MeshCa:
             make_active=True,
             expected_active_root_id=old.root.id if old is not None else "",
         )
-        (await self._apply(command, request_id=request_id)).unwrap()
+        (await self._apply(wrap(command), request_id=request_id)).unwrap()
         roots = self._roots().roots
         added = next((stored for stored in roots if stored.id == root.id), None)
         return added or next((stored for stored in roots if stored.active), root)
 
-    async def retire_old_roots(self, trusted: datetime) -> list[str]:
-        """Remove roots whose leaves have all expired by a time, except the `previous_root`; return their IDs."""
+    def trust_ends(self) -> dict[str, datetime]:
+        """Return, by ID, when each old root is due to be retired: after its leaves, or as the `previous_root`."""
         roots = self._roots().roots
-        active = next((root for root in roots if root.active), None)
+        if len(roots) < 2 or not roots[0].active:
+            return {}
+        leaves_end = _active_since(roots[0]) + timedelta(seconds=self.leaf_ttl_s() + RETIRE_MARGIN_S)
+        ends = dict.fromkeys((root.id for root in roots[1:]), leaves_end)
+        if (previous := previous_root(roots, leaves_end)) is not None:
+            ends[previous.id] = datetime.fromisoformat(previous.not_after)
+        return ends
+
+    async def retire_old_roots(self, trusted: datetime) -> list[str]:
+        """Remove the roots whose `trust_ends` by a time; return their IDs."""
+        active = next((root for root in self._roots().roots if root.active), None)
         if active is None or self._roots().is_migrating:
             return []
-        active_since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
-        if utc_now() < active_since:
+        valid_from = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
+        if utc_now() < valid_from:
             log.warning(
                 "ca: the active root is not valid until %s. If this server's clock is right, sidecars reject each "
                 "other until then: run `lictor ca rotate`",
-                format_time(active_since),
+                format_time(valid_from),
             )
-        if active.renewed_at:
-            active_since = datetime.fromisoformat(active.renewed_at)
-        age_s = (trusted - active_since).total_seconds()
-        ended = [root for root in roots[1:] if root is not previous_root(roots, trusted)]
-        if not ended or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
+        ended = [root_id for root_id, end in self.trust_ends().items() if end <= trusted]
+        if not ended:
             return []
-        if behind := self._clusters_without(active):
-            if age_s < ACKNOWLEDGEMENT_WAIT_S:
+        if behind := self.clusters_without(active):
+            if (trusted - _active_since(active)).total_seconds() < ACKNOWLEDGEMENT_WAIT_S:
                 return []
             names = ", ".join(map(describe_cluster, behind))
             log.warning("ca: calls to and from %s will fail until the new root can be sent there", names)
-        for root in ended:
-            (await self._apply(RetireCARoot(root_id=root.id))).unwrap()
-            log.warning("ca: retired root %s", root.id)
-        return [root.id for root in ended]
+        for root_id in ended:
+            (await self._apply(RetireCARoot(root_id=root_id))).unwrap()
+            log.warning("ca: retired root %s", root_id)
+        return ended
 
-    def _clusters_without(self, root: CARoot) -> list[str]:
+    def clusters_without(self, root: CARoot) -> list[str]:
         """Return the linked clusters that have not acknowledged a root."""
         linked = self._run_query("connect.linked_trust", {}).value
         return [row.cluster for row in linked if row.acknowledged_root != fingerprint(root.root_cert)]
@@ -291,7 +325,7 @@ class MeshCa:
         A linked cluster may have missed several rotations, and a client an automatic one. The chain then reaches back
         to the oldest root.
         """
-        reaches_back = len(roots) > 2 and (roots[1].renewed_at or self._clusters_without(roots[0]))
+        reaches_back = len(roots) > 2 and (roots[1].renewed_at or self.clusters_without(roots[0]))
         needed = roots[:-1] if reaches_back else roots[:-1][:1]
         return _unexpired(pem for root in needed for pem in root.intermediate_certs)
 

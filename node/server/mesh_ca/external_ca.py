@@ -323,7 +323,7 @@ class ExternalCa:
                 "the stored one, run: lictor ca set-config"
             )
 
-    async def rotate(self, request: RotateRoot) -> CARoot:
+    async def rotate(self, request: RotateRoot | ca_rpcs.ReplaceLeakedRoot) -> CARoot:
         """Rotate the root, even while Vault is down: its key may have leaked. So may that of the next root."""
         async with self._lock:
             signed = None
@@ -335,6 +335,8 @@ class ExternalCa:
                 log.warning("ca: the new root is not signed by Vault yet: %s", error)
             if self._state.sealed_next_key:
                 await self._write(sealed_next_key=b"")
+            if isinstance(request, ca_rpcs.ReplaceLeakedRoot):
+                return await self._authority.replace_leaked(request.request_id, signed, is_forced=request.is_forced)
             return await self._authority.rotate(request_id=request.request_id, signed=signed)
 
     # -- renewal ---------------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from node.backend.protocol import ca_rpcs
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.operator_rpcs import RotateRoot
 from node.jobs import ServerJob
 from node.server.core import ServerCore
@@ -13,6 +14,7 @@ from node.server.keys.install import is_encrypt
 from node.server.mesh_ca.external_ca import ExternalCa
 from node.server.mesh_ca.leaf_ttl import apply_leaf_ttl
 from node.server.mesh_ca.linked_trust import TrustFollower
+from node.server.mesh_ca.root_rotation import RootRotations
 
 
 def install(core: ServerCore, keys: ClusterKeys) -> None:
@@ -35,6 +37,19 @@ def install(core: ServerCore, keys: ClusterKeys) -> None:
     core.handlers.add(ca_rpcs.SetVault, ca.set_vault)
     core.handlers.add(ca_rpcs.RemoveExternalCa, ca.remove)
     core.handlers.add(ca_rpcs.OfferVault, ca.offer_vault)
+    rotation = RootRotations(
+        core.store,
+        core.replica,
+        backend,
+        backend.authority,
+        partial(core.actions.record, ActionKind.RETIRE_CA),
+        is_leading=core.is_leading,
+        has_auto_encrypt=core.options.admission.policy.auto_encrypt,
+    )
+    core.handlers.add(ca_rpcs.ReplaceLeakedRoot, ca.rotate)
+    core.handlers.add(ca_rpcs.GetRootRotation, rotation.status)
+    core.handlers.add(ca_rpcs.ListRootClients, rotation.clients)
+    core.lifecycle.add_job(ServerJob.LEAKED_ROOTS, rotation.run)
     leaf_ttl = partial(apply_leaf_ttl, backend.authority, core.config.leaf_ttl_s, core.node.data_dir)
     core.lifecycle.add_job(ServerJob.EXTERNAL_CA, partial(ca.run, core.is_leading))
     core.lifecycle.add_job(ServerJob.LEAF_TTL, leaf_ttl)

@@ -45,6 +45,25 @@ class CARoots(Wire, frozen=True):
     """Set during a live migration from Consul. It is here so that agents need not watch anything else."""
 
 
+# The steps of a `RootLeak`.
+RENEWING = "renewing"
+"""The proxies get certificates from the new root. They still trust the leaked ones."""
+DROPPING = "dropping"
+"""The leaked roots are retired, but some proxy or linked cluster may not know that yet."""
+REPLACED = "replaced"
+
+
+class RootLeak(Row, frozen=True):
+    """The latest replacement of leaked roots. The row stays, so that a restore does not bring them back."""
+
+    number: int
+    """Counts the replacements."""
+    root_ids: tuple[str, ...]
+    step: str = RENEWING
+    is_forced: bool = False
+    """Whether the roots are retired even if some proxy has no new certificate."""
+
+
 class Leaf(Row, frozen=True):
     """A leaf certificate and its key, as returned by ``/v1/agent/connect/ca/leaf/:service`` (loopback only)."""
 

@@ -406,6 +406,10 @@ def _trust(name: str, exports: list[str]) -> c.SetLinkedTrust:
     return c.SetLinkedTrust(trust)
 
 
+def _new_root(root_id: str) -> c.AddCARoot:
+    return c.AddCARoot(CARoot(root_id, "root", "pem"), b"sealed")
+
+
 def _revocations(name: str, added: str, removed: str) -> c.ChangeLinkedRevocations:
     return c.ChangeLinkedRevocations(f"peer:{name}", (Revocation("service", added),), (("service", "", removed),))
 
@@ -414,6 +418,8 @@ peering_commands: st.SearchStrategy[c.Command] = st.one_of(
     st.builds(_peering, _peer),
     st.builds(c.DeletePeering, _peer, st.integers(0, 1)),
     st.builds(_trust, _peer, st.lists(st.sampled_from(SERVICES), max_size=2)),
+    st.builds(c.ReplaceLeakedRoots, st.builds(_new_root, _root_id), st.booleans()),
+    st.builds(c.AdvanceRootLeak, st.integers(20, 40)),
     st.builds(_revocations, _peer, st.sampled_from(SERVICES), st.sampled_from(SERVICES)),
     st.builds(
         c.UpsertIntention,

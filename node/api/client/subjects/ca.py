@@ -15,7 +15,9 @@ if TYPE_CHECKING:
         CARoot,
         ExternalCaStatus,
         HttpsCertificate,
+        OldRoots,
         Revocation,
+        RootClients,
         Roots,
         RotationStatus,
     )
@@ -37,6 +39,19 @@ class Ca(Subject):
     def rotate(self) -> CARoot:
         """Activate a new root, and return it."""
         return cast("CARoot", self._call("PUT", "/v1/connect/ca/rotate", takes_s=IDENTITY_PROVIDER_S))
+
+    def replace_leaked(self, *, is_forced: bool) -> CARoot:
+        """Like `rotate`. The leader then retires all older roots."""
+        body = {"Force": is_forced}
+        return cast("CARoot", self._call("PUT", "/v1/connect/ca/replace-leaked", body, takes_s=IDENTITY_PROVIDER_S))
+
+    def old_roots(self) -> Read[OldRoots]:
+        """When the trust in the old roots ends."""
+        return self._read("/v1/connect/ca/rotation")
+
+    def clients(self) -> Read[RootClients]:
+        """Who notices when a root is retired early."""
+        return self._read("/v1/connect/ca/clients")
 
     def configuration(self) -> Read[CAConfigRow]:
         """The provider and its settings."""

@@ -19,6 +19,7 @@ from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RotateRoot
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.config.vault_settings import BUILT_IN, VAULT, fold, parse_vault
+from node.observability.diagnosis.old_roots import read_rotation, waits_for
 from raftstate.model.rows.certificates import CAConfig, CARoot, CARoots
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.input_warnings import warn
@@ -160,6 +161,44 @@ def _require_ttl(text: Any) -> None:
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Rotate the root certificate. The new root is cross-signed by the old one (Lictor extension)."""
     return json_response(await call_operator(ctx.backend, RotateRoot(request_id(request) or "")))
+
+
+class ReplaceLeakedBody(Wire, frozen=True):
+    """``PUT /v1/connect/ca/replace-leaked``. ``Force`` retires the roots even if a proxy has no new certificate."""
+
+    force: bool = False
+
+
+@routes.add("PUT", "/v1/connect/ca/replace-leaked", body=ReplaceLeakedBody, response=CARoot)
+async def replace_leaked(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Rotate the root certificate, and start to end the trust in all older ones (Lictor extension)."""
+    body = await body_as(ctx, request, ReplaceLeakedBody)
+    rpc = ca_rpcs.ReplaceLeakedRoot(request_id(request) or "", body.force)
+    return json_response(await call_operator(ctx.backend, rpc))
+
+
+class OldRoots(Wire, frozen=True):
+    """``GET /v1/connect/ca/rotation``."""
+
+    step: str
+    """After a leak, ``renewing`` until the old roots are retired, and then ``dropping``. Otherwise empty."""
+    trusted_until: dict[str, str]
+    """Without a leak, by root ID: the earliest time at which it is retired."""
+    waits_for: list[str]
+    """What delays that, for people."""
+
+
+@routes.add("GET", "/v1/connect/ca/rotation", response=OldRoots)
+async def rotation(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """When the trust in the old roots ends (Lictor extension)."""
+    found = await read_rotation(ctx.backend)
+    return json_response(OldRoots(found.step, found.trusted_until, waits_for(found, ctx.may_read)))
+
+
+@routes.add("GET", "/v1/connect/ca/clients", access=OPERATOR_WRITE, response=ca_rpcs.RootClients)
+async def clients(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The services whose connections or clients are affected when a root is retired early (Lictor extension)."""
+    return json_response(await call_operator(ctx.backend, ca_rpcs.ListRootClients()))
 
 
 @routes.add("GET", "/v1/connect/ca/external", response=ca_rpcs.ExternalCaStatus)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -36,9 +35,9 @@ from node.backend.protocol.enforcement_rpcs import (
 )
 from node.backend.selection.unnamed_instances import instances_with_id
 from node.errors import NoLeader, Refused, Unsupported
+from node.observability.diagnosis.revocation_gaps import read_gaps
 from raftstate.acl import READ
 from raftstate.model.rows.intention import WILDCARD
-from raftstate.model.rows.linked_trust import RevocationGap
 from raftstate.model.rows.peering import Peering
 from raftstate.model.values.clusters import peer_of
 
@@ -50,6 +49,7 @@ _IN_OTHER_DATACENTERS = {
     Subject.INTENTIONS: Subject.INTENTIONS,
     Subject.GATEWAYS: Subject.GATEWAYS,
     Subject.REVOCATIONS: Subject.LINKED_TRUST,
+    Subject.ROOTS: Subject.LINKED_TRUST,
 }
 """What their proxies must apply when something changes here."""
 
@@ -70,8 +70,8 @@ async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
     elsewhere, remote_problems = await _ask_others(ctx, replace(question, wait_s=remaining_s, origin=result.origin))
     problems += remote_problems
     enforced = result.enforced + elsewhere
-    if Subject.REVOCATIONS in question.subjects and not ctx.is_remote:
-        problems += await _peers(ctx, has_proxies=bool(enforced or problems))
+    if {Subject.REVOCATIONS, Subject.ROOTS}.intersection(question.subjects) and not ctx.is_remote:
+        problems += await _peers(ctx, question.subjects, has_proxies=bool(enforced or problems))
     return json_response(report_of(enforced, problems, result.index, is_strict=question.awaits_down))
 
 
@@ -169,19 +169,23 @@ async def _ask_others(ctx: Context, question: GetEnforcement) -> tuple[int, list
     return sum(count for count, _ in shared.results.values()), problems
 
 
-async def _peers(ctx: Context, *, has_proxies: bool) -> list[EnforcementProblem]:
+async def _peers(ctx: Context, subjects: Sequence[Subject], *, has_proxies: bool) -> list[EnforcementProblem]:
     """A peer says if it does not store this cluster's revocations, but nothing about its proxies."""
     peerings = (await ctx.unfiltered.query("peering.list", {}, mode="stale")).decode(list[Peering])
     if not any(row.is_established for row in peerings):
         return []
-    problems = []
-    with suppress(Unsupported):  # by a server of 0.14.0
-        gaps = (await ctx.unfiltered.query("connect.revocation_gaps", {}, mode="stale")).decode(list[RevocationGap])
-        for name in filter(None, (peer_of(gap.cluster) for gap in gaps if not gap.is_here)):
-            peer = f"peer {name}" if ctx.may_read("peering", "") else "a peer"
-            text = f"{peer} does not store all revocations. See: lictor status"
-            problems.append(EnforcementProblem(State.BEHIND, "peer-limit", text))
-    if has_proxies:
-        text = "peers are sent the revocations, but do not report on their proxies"
+    problems = await _peer_limits(ctx) if Subject.REVOCATIONS in subjects else []
+    if has_proxies or Subject.ROOTS in subjects:
+        text = "peers are sent the revocations and roots, but do not report on their proxies"
         problems.append(EnforcementProblem(State.UNKNOWN, "peer", text))
+    return problems
+
+
+async def _peer_limits(ctx: Context) -> list[EnforcementProblem]:
+    problems = []
+    gaps = await read_gaps(ctx.unfiltered)
+    for name in filter(None, (peer_of(gap.cluster) for gap in gaps if not gap.is_here)):
+        peer = f"peer {name}" if ctx.may_read("peering", "") else "a peer"
+        text = f"{peer} does not store all revocations. See: lictor status"
+        problems.append(EnforcementProblem(State.BEHIND, "peer-limit", text))
     return problems

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.observability.diagnosis.findings import NOTE, WARNING, Code
+from node.observability.diagnosis.findings import DEGRADED, NOTE, WARNING, Code
 
 ROOT_EXPIRES = Code(
     "root-expires",
@@ -37,4 +37,19 @@ CLOCK_BEFORE_CA = Code(
     WARNING,
     "the servers' clocks read {now}, but the {name} CA is not valid until {date}",
     "set the clocks, preferably with NTP. If they are right, the CA is from a wrong clock: {fix}",
+)
+LEAKED_ROOT_TRUSTED = Code(
+    "leaked-root-trusted",
+    "certificate",
+    DEGRADED,
+    "a leaked root of the mesh CA is still trusted, because the leader waits for {waits_for}",
+    "this takes seconds. If it lasts, repair or expel those hosts. To retire the root anyway, which makes their "
+    "calls fail: lictor ca rotate -leaked -force",
+)
+LEAKED_ROOT_NOT_DROPPED = Code(
+    "leaked-root-not-dropped",
+    "certificate",
+    DEGRADED,
+    "a leaked root of the mesh CA is retired, but may still be trusted by {waits_for}",
+    "this takes seconds. If it lasts, repair those agents and proxies, or stop the proxies and expel their hosts",
 )

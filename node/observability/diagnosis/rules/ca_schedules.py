@@ -9,6 +9,7 @@ from node.observability.diagnosis.catalog import ca_schedules as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import NOTE, STOPPED, WARNING, Finding
 from node.observability.diagnosis.rules import rule
+from raftstate.model.rows.certificates import RENEWING
 from raftstate.model.values.times import expiry_date
 
 ANNOUNCEMENT_S = 180 * 86400.0
@@ -45,6 +46,16 @@ def _overdue(ca: CaSchedule) -> Finding:
         reason=ca["Obstacle"] or "the leader has not succeeded yet",
         fix=ca["Remedy"] or f"if this lasts for a minute, see the leader's log, or run: {_ROTATE[ca['Name']]}",
     )
+
+
+@rule
+def leaked_roots(evidence: Evidence) -> Iterator[Finding]:
+    """A replacement of leaked roots that has not finished."""
+    waits_for = "; ".join(evidence.leak_waits_for)
+    if evidence.leak_step == RENEWING:
+        yield codes.LEAKED_ROOT_TRUSTED(waits_for=waits_for or "the proxies' new certificates")
+    elif evidence.leak_step:
+        yield codes.LEAKED_ROOT_NOT_DROPPED(waits_for=waits_for or "proxies that have not confirmed")
 
 
 @rule
