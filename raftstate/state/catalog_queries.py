@@ -21,6 +21,7 @@ from raftstate.model.rows.catalog import (
     ServiceInstance,
     to_catalog_service,
 )
+from raftstate.model.rows.usage import CatalogUsage
 from raftstate.model.values.name_case import name_key
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey, folded
@@ -64,6 +65,13 @@ def service_names(store: Store) -> ReadResult:
         # Cached: listing thousands of names takes milliseconds, and most writes do not affect the list.
         store.services.listing = changed_at, listing
     return ReadResult(max(changed_at, 1), listing, (("services",),))
+
+
+def usage(store: Store) -> ReadResult:
+    """How many nodes, services and instances there are."""
+    instances = {kind: count for kind, count in sorted(store.services.kinds.items()) if count}
+    value = CatalogUsage(len(store.nodes.rows), len(store.services.by_name), instances)
+    return store.result(value, (INSTANCE_LIST,), ("nodes",))
 
 
 def spellings(store: Store, names: list[str]) -> ReadResult:

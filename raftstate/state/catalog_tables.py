@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
 from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
+from raftstate.model.rows.usage import usage_kind
 from raftstate.model.values.name_case import Spellings, name_key
 from raftstate.state.ordered_rows import OrderedRows
 from raftstate.state.recent import InstanceKey, RecentChanges
@@ -102,6 +104,8 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """Instances and proxies with named ports, by their service in lower case."""
         self.tags: dict[str, dict[str, int]] = {}
         """How many instances of a service have each tag; services without tags are omitted."""
+        self.kinds: Counter[str] = Counter()
+        """How many instances have each `usage_kind`."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
         """The cached result of ``catalog.service_names`` and its index. Only that query writes it."""
 
@@ -132,6 +136,10 @@ class Services(Table[InstanceKey, ServiceInstance]):
     def reindex(self, key: InstanceKey, old: ServiceInstance | None, new: ServiceInstance | None) -> None:
         self._recent.instances.record(key)
         super().reindex(key, old, new)
+        if old is not None:
+            self.kinds[usage_kind(old)] -= 1
+        if new is not None:
+            self.kinds[usage_kind(new)] += 1
         if old is not None and old.tags:
             self._count_tags(old, -1)
         if new is not None and new.tags:

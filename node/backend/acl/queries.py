@@ -28,6 +28,7 @@ from raftstate.model.rows.linked_trust import LinkedTrust, RevocationGap
 from raftstate.model.rows.mesh_gateway import GatewayCluster, MeshGateway
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import ServicePort
+from raftstate.model.rows.usage import CatalogUsage
 
 SEPARATOR = "\x00"
 SINGLE_ROW_KEY = ""
@@ -110,6 +111,7 @@ QUERIES: dict[str, QuerySpec] = {
     "catalog.service": QuerySpec(rules.INSTANCES, row_key=_SERVICE, per_upstream=True),
     "catalog.connect": QuerySpec(rules.PROXY_INSTANCES, row_key=_SERVICE),
     "catalog.node": QuerySpec(rules.NODE_WITH_SERVICES),
+    "catalog.usage": QuerySpec(_CATALOG, CatalogUsage),
     "catalog.node_name": QuerySpec(_CATALOG),
     "catalog.node_rows": QuerySpec(_CATALOG, row_key=_node_row_key, is_throttled=True),
     "catalog.services_by_port": QuerySpec(_CATALOG, row_key=_keyed_by("node", "id"), per_upstream=True),

@@ -54,7 +54,7 @@ def listener_label(listener: Listener) -> str:
 
 def services_of(kind: str, entry: Entry) -> list[str]:
     """Return the services that an entry sends calls to. A service may be exported just for discovery."""
-    if kind not in KINDS or kind == EXPORTED_SERVICES.name or not KINDS[kind].destination_fields:
+    if kind not in KINDS or kind == EXPORTED_SERVICES.name or not KINDS[kind].may_refer(entry):
         return []
     local = (name for _, name in KINDS[kind].located_references(_drop_zero_weights(entry)))
     return list(dict.fromkeys((*local, *remote_references(entry))))

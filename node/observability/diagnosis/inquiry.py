@@ -70,7 +70,7 @@ async def explain_calls(
     path = await PathCollector(collector, source, destination, request).collect()
     if (first := next(blockers(Evidence(), path), None)) is None or first.cause in _REPORTED_CAUSES:
         await collector.view.refresh()
-    evidence, _ = await collect_mesh(collector, no_leader)
+    evidence, _ = await collect_mesh(collector, no_leader, on_path=sorted(path.called_services))
     callers = proxies_of(evidence, [caller for caller in path.callers if caller.is_running])
     probes = {} if first else await collector.probe_upstreams(callers, path.destination)
     diagnosis = await diagnose(replace(evidence, upstream_probes=probes))

@@ -65,6 +65,10 @@ class Kind(msgspec.Struct, frozen=True):
         paths = (path.split(".") for path in self.destination_fields)
         return (name for path in paths if path[0] in entry for _, name in _service_names(entry, "", *path))
 
+    def may_refer(self, entry: Entry) -> bool:
+        """Whether an entry has any of the fields that contain references."""
+        return any(path.partition(".")[0] in entry for path in self.destination_fields)
+
     def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
         """Yield (field path, service name) for each service that an entry routes to, unless it names a cluster."""
         for path in self.destination_fields:

@@ -17,10 +17,11 @@ from node.api.http.responses.catalog import HealthRow
 from node.api.http.responses.respond import filtered_by_acls
 from node.api.http.responses.shapes import health_shape
 from node.backend.fairness.scheduler import batches, pause
+from node.backend.interface import QueryResult
 from proxy.authz import compile_policy
 from raftstate.model.proxy.transparent import TRANSPARENT
 from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING, WARNING, InstanceHealth
-from raftstate.model.rows.intention import ANY_PORT, Intention
+from raftstate.model.rows.intention import ANY_PORT, DENY, WILDCARD, Intention
 from raftstate.model.rows.kv import KVEntry
 from raftstate.model.values.identity import Identity
 
@@ -142,9 +143,9 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     name = path_part(request, "service", "service name")
     result = await read(ctx, request, "health.connect", {"service": name}, depends_on=["health", "intentions"])
     proxies = result.decode(list[InstanceHealth])
-    intentions = (await ctx.backend.query("intentions.list", {}, mode="stale")).decode(list[Intention])
+    intentions = await _intentions_with(ctx, name)
     policy = compile_policy(intentions, ctx.default_allow, port=ANY_PORT)
-    services = await ctx.backend.query("catalog.services", {}, mode="stale")
+    services = await _possible_neighbours(ctx, intentions)
     names = list(services.raw)[:SERVICES_MAX]
     upstream_names = {
         upstream.destination_name
@@ -184,6 +185,24 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     }
     result.headers |= filtered_by_acls(hidden)
     return query_response(result, body)
+
+
+async def _intentions_with(ctx: Context, name: str) -> list[Intention]:
+    """Return the intentions that may apply to the calls from or to a service."""
+    by_id: dict[str, Intention] = {}
+    for side in ("source", "destination"):
+        result = await ctx.backend.query("intentions.match", {"by": side, "name": name}, mode="stale")
+        by_id |= {row.id: row for row in result.decode(list[Intention])}
+    return list(by_id.values())
+
+
+async def _possible_neighbours(ctx: Context, intentions: list[Intention]) -> QueryResult:
+    """Return at least the services that these intentions may allow calls from or to."""
+    names = {end for row in intentions if row.action != DENY for end in (row.source_name, row.destination_name)}
+    # Whether a restricted token's response is filtered must not depend on who the neighbors are.
+    if WILDCARD in names or not ctx.sees_whole_catalog:
+        return await ctx.backend.query("catalog.services", {}, mode="stale")
+    return await ctx.backend.query("catalog.spellings", {"names": sorted(names)}, mode="stale")
 
 
 def _neighbour(name: str, rows: list[InstanceHealth], decision: Any, source: str) -> Neighbour:
