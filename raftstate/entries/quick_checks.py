@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 from raftstate.entries.affected import Changes, Entries
 from raftstate.entries.compiler import SPLITTER
@@ -13,38 +13,63 @@ from raftstate.model.wire import to_msgpack
 TINY_BYTES_MAX = 512
 TINY_VALUES_MAX = 40
 """Each value may become a target of a plan, or a header to validate."""
+FILTER_CHARS_PER_VALUE = 4
+"""Parsing so much of a filter may take as long as checking a value."""
 ENTRIES_MAX = 6
 """So many tiny entries are checked together."""
 _SLOW_TEXT = re.compile(rb"(?i)regex|regular|matches|-----BEGIN|certificate|jwks")
 """Marks what is slow however short it is: regular expressions, and keys."""
 
 
-def is_tiny(entry: Any) -> bool:
-    """Whether an entry is quick to check by itself. It need not be valid."""
+class Tiny(NamedTuple):
+    """What tiny entries consist of."""
+
+    fields: set[tuple[str, Any]]
+    """Their keys at all levels, each with its entry's kind."""
+    values: int
+
+
+def tiny(kind: Any, entry: Any) -> Tiny | None:
+    """Return None unless an entry is quick to check by itself. It need not be valid."""
     try:
         encoded = to_msgpack(entry)
     except OverflowError, TypeError, ValueError, RecursionError:
-        return False
-    return len(encoded) <= TINY_BYTES_MAX and not _SLOW_TEXT.search(encoded) and _values([entry]) <= TINY_VALUES_MAX
+        return None
+    if len(encoded) > TINY_BYTES_MAX or _SLOW_TEXT.search(encoded):
+        return None
+    keys, values = _contents(entry)
+    return Tiny({(str(kind), key) for key in keys}, values) if values <= TINY_VALUES_MAX else None
 
 
-def are_quick_together(changes: Changes, entries: Entries) -> bool:
-    """Whether valid changes are quick to check together with their related entries."""
+def tiny_together(changes: Changes, entries: Entries) -> Tiny | None:
+    """Return None unless valid changes are quick to check together with their related entries."""
     if len(entries) + len(changes) > ENTRIES_MAX:
-        return False
-    both = [*entries.items(), *changes.items()]
-    if not all(is_tiny(entry) for _, entry in both):
-        return False
-    splitters = {key for key, _ in both if key[0] == SPLITTER}
-    return len(splitters) <= 1 and _values(entry for _, entry in both) <= 2 * TINY_VALUES_MAX
+        return None
+    if sum(kind == SPLITTER for kind, _ in {*entries, *changes}) > 1:  # nested ones multiply
+        return None
+    fields = set()
+    values = 0
+    for (kind, _), entry in (*entries.items(), *changes.items()):
+        if (part := tiny(kind, entry)) is None:
+            return None
+        fields |= part.fields
+        values += part.values
+    return Tiny(fields, values) if values <= 2 * TINY_VALUES_MAX else None
 
 
-def _values(items: Iterable[Any]) -> int:
-    """Count these values, and all that are nested in them."""
-    values = list(items)
-    for value in values:  # the list grows meanwhile
-        if isinstance(value, Mapping):
-            values += value.values()
-        elif isinstance(value, list | tuple):
-            values += value
-    return len(values)
+def _contents(entry: Any) -> tuple[list[Any], int]:
+    """Return an entry's keys at all levels, and the number of its values."""
+    keys: list[Any] = []
+    values = 0
+    pending = [entry]
+    while pending:
+        value = pending.pop()
+        values += 1
+        if isinstance(value, list | tuple):
+            pending += value
+        elif isinstance(value, Mapping):
+            keys += value
+            pending += value.values()
+            filters = (item for key, item in value.items() if str(key).lower() == "filter")
+            values += sum(len(str(item)) for item in filters) // FILTER_CHARS_PER_VALUE
+    return keys, values

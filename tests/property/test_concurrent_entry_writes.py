@@ -72,7 +72,7 @@ def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
         await asyncio.sleep(0)
         return function(*args)
 
-    monkeypatch.setattr("node.server.backend.admission.VALIDATION.run", run)
+    monkeypatch.setattr("node.tasks.VALIDATION.run", run)
 
 
 def set_entry(body: dict[str, Any]) -> c.Command:
