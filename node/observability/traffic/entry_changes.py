@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -65,7 +65,6 @@ class EntryChange:
         self.plans: dict[str, list[tuple[Plan, Plan | str]]] = {}
         """By the key of a service: the changed plans that route to it, each with its successor or an error."""
         self.changed_plans: list[tuple[Plan, Plan]] = []
-        self.new_targets: set[str] = set()
         self.all_gateways = changed_gateways(self._changed, before, after)
         self.gateways = {name: change for name, change in self.all_gateways.items() if change.matters}
         """Those that forward differently."""
@@ -115,7 +114,20 @@ class EntryChange:
             self.plans.setdefault(key, []).append((old, new))
         if not isinstance(new, str):
             self.changed_plans.append((old, new))
-            self.new_targets.update(item.service for item in new.targets.values())
+
+    def new_targets(self, service: str) -> set[str]:
+        """Return a service, and those to which the changed plans that route to it may now send its calls."""
+        plans = (new for _, new in self.plans.get(name_key(service), ()) if isinstance(new, Plan))
+        return {service, *(target.service for plan in plans for target in plan.targets.values())}
+
+    @cached_property
+    def _changed_by_name(self) -> dict[str, list[tuple[str, str]]]:
+        """The keys of the changed entries. Those that concern every service are under an empty name."""
+        by_name: dict[str, list[tuple[str, str]]] = {}
+        for kind, name in self._changed:
+            is_shared = kind in (*_SHARED_KINDS, TERMINATING_GATEWAY.name)
+            by_name.setdefault("" if is_shared else name, []).append((kind, name))
+        return by_name
 
     def digests_for(self, source: str, service: str) -> list[str]:
         """Return the changes of the entries that may concern a pair, for the IDs of its rows."""
@@ -123,9 +135,7 @@ class EntryChange:
         names = {service}
         for plan in plans:
             names.update((plan.service, *(target.service for target in plan.targets.values())))
-        keys = {
-            key for key in self._changed if key[1] in names or key[0] in (*_SHARED_KINDS, TERMINATING_GATEWAY.name)
-        }
+        keys = {key for name in ("", *names) for key in self._changed_by_name.get(name, ())}
         if gateway := self.gateway_of(source):
             keys.update(key for side in gateway.origins for item in side for key in (item.gateway, item.route))
         return self.entries.digests(self.entries.among(keys))
@@ -176,13 +186,13 @@ class EntryDoubts:
 
     def subject(self, source: str, service: str) -> object:
         """Return what the IDs of a pair's rows depend on, besides their reasons."""
-        targets = sorted({service, *(self._change.new_targets if name_key(service) in self._change.plans else ())})
+        targets = sorted(self._change.new_targets(service))
         rules = [sorted({repr(new.rule) for _, new in self._decisions.between(source, name)}) for name in targets]
         return self._change.digests_for(source, service), source, rules
 
     def sources_of(self, service: str) -> Iterable[str]:
         """Return a caller for each way in which the change may treat the callers of a service."""
-        services = (service, *(self._change.new_targets if name_key(service) in self._change.plans else ()))
+        services = self._change.new_targets(service)
         sources = {source for name in services for source in self._decisions.sources_of(name)}
         return sorted({*sources, *self._change.gateways})
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
+from node.observability.traffic.entry_changes import EntryChange
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import serving
 from tests.support.traffic.entry_predictions import (
@@ -196,3 +197,13 @@ async def test_a_token_that_cannot_read_the_stored_routes_gets_no_all_clear(tmp_
             body = {"ConfigEntries": [route(rule("/api/", "api"))]}
             status, text, _ = await ask(node, "PUT", "/v1/mesh/simulate", token, json=body)
             assert (status, "cannot read the entries of web" in text) == (200, is_hidden)
+
+
+def test_a_service_is_judged_only_for_the_targets_of_its_own_plans() -> None:
+    """Otherwise a change of many resolvers would judge each service for the callers of all."""
+    after = {("service-resolver", name): {"Redirect": {"Service": f"new-{name}"}} for name in ("api", "shop")}
+    change = EntryChange({}, after, "dc1")
+    for service in change.routed:
+        change.compare_plans(service)
+    assert [change.new_targets(name) for name in ("api", "other")] == [{"api", "new-api"}, {"other"}]
+    assert len(change.digests_for("web", "api")) == 1
