@@ -7,6 +7,7 @@ _IN_PROCESS = "it runs an older release beside the code in pytest's process, and
 _OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
 
 EXCLUSIONS = {
+    "consul/test_real_consul.py::test_consul_data_is_migrated": "it imports after a restore, which needs -overwrite",
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),

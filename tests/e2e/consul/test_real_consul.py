@@ -60,7 +60,14 @@ def test_the_consul_cli_works_against_lictor(lictor: str, tmp_path: Path) -> Non
     assert consul("operator", "raft", "list-peers").count("leader") == 1
 
 
-def test_consul_data_is_migrated(lictor: str, consul: str, tmp_path: Path) -> None:
+@pytest.fixture
+def new_lictor(tmp_path: Path) -> Iterator[str]:
+    """An agent that was never restored from a backup, after which an import would need ``-overwrite``."""
+    with dev_agent(tmp_path) as address:
+        yield address
+
+
+def test_consul_data_is_migrated(new_lictor: str, consul: str, tmp_path: Path) -> None:
     entry = tmp_path / "entry.hcl"
     entry.write_text('Kind = "service-defaults" Name = "shop" Protocol = "http"'.replace('" ', '"\n'))
     typed(consul, [CONSUL], "kv", "put", "-flags=7", "shop/limit", "12")
@@ -69,16 +76,18 @@ def test_consul_data_is_migrated(lictor: str, consul: str, tmp_path: Path) -> No
     saved = str(tmp_path / "consul.snap")
     typed(consul, [CONSUL], "snapshot", "save", saved)
 
-    report = json.loads(typed(lictor, LICTOR, "import", "-from", consul, "-json"))
+    report = json.loads(typed(new_lictor, LICTOR, "import", "-from", consul, "-json"))
     assert {(one["Kind"], one["Name"]) for one in report["Changes"]} >= {
         ("key", "shop/limit"),
         ("service-defaults", "shop"),
         ("intention", "web => shop"),
     }
-    assert "Flags            7" in typed(lictor, [CONSUL], "kv", "get", "-detailed", "shop/limit")
-    assert '"Protocol": "http"' in typed(lictor, [CONSUL], "config", "read", "-kind=service-defaults", "-name=shop")
-    assert typed(lictor, [CONSUL], "intention", "check", "web", "shop") == "Allowed\n"
-    again = json.loads(typed(lictor, LICTOR, "import", "-from", saved, "-json"))
+    assert "Flags            7" in typed(new_lictor, [CONSUL], "kv", "get", "-detailed", "shop/limit")
+    assert '"Protocol": "http"' in typed(
+        new_lictor, [CONSUL], "config", "read", "-kind=service-defaults", "-name=shop"
+    )
+    assert typed(new_lictor, [CONSUL], "intention", "check", "web", "shop") == "Allowed\n"
+    again = json.loads(typed(new_lictor, LICTOR, "import", "-from", saved, "-json"))
     assert again["Changes"] == [], "a snapshot file says the same as the cluster"
 
 
