@@ -67,7 +67,7 @@ class StateDiverged(RaftError):
             f"the leader's log differs at index {index}, which is committed here (up to {commit}); this server is "
             "stopping to avoid serving a diverged state. Another server has probably lost writes, and this one may "
             "have their only copy. Save it with `lictor snapshot save -data-dir DIR FILE`, and then choose which "
-            "state to keep: see docs/tasks/operations.md#diverged-servers"
+            "state to keep: see docs/reference/recovery.md#diverged-servers"
         )
 
 

@@ -38,12 +38,12 @@ groups:
         expr: 'lictor_finding{code="node-rejected", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail<probes>", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md"}
+        annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail<probes>", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/reference/certificates.md#wrong-clocks"}
       - alert: LictorFindingNodeCertificateExpired
         expr: 'lictor_finding{code="node-certificate-expired", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the certificate of {{ $labels.node }} has expired according to <servers>, so requests through {{ $labels.node }} fail. This host's clock reads <now><renewal>", action: "lictor status shows the details; correct any wrong clock, here or on the servers. The agent keeps trying to renew the certificate: see docs/tasks/node-certificates.md#expired-certificates"}
+        annotations: {summary: "the certificate of {{ $labels.node }} has expired according to <servers>, so requests through {{ $labels.node }} fail. This host's clock reads <now><renewal>", action: "lictor status shows the details; correct any wrong clock, here or on the servers. The agent keeps trying to renew the certificate: see docs/reference/certificates.md#expired-certificates"}
       - alert: LictorFindingServersLookExpired
         expr: 'lictor_finding{code="servers-look-expired", severity="problem"}'
         for: 1m

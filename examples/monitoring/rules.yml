@@ -122,21 +122,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The node certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "It should have been renewed automatically: see its log, and docs/tasks/node-certificates.md"
+          action: "It should have been renewed automatically: see its log, and docs/tasks/certificates.md"
 
       - alert: LictorCaRotationAhead
         expr: 0 < min by (ca) (lictor_ca_rotation_seconds) < 90 * 86400
         labels: {severity: info}
         annotations:
           summary: "The {{ $labels.ca }} CA is due for rotation in {{ $value | humanizeDuration }}"
-          action: "Nothing yet: the current CA stays trusted until it expires. See docs/tasks/node-certificates.md"
+          action: "Nothing yet: the current CA stays trusted until it expires. See docs/tasks/certificates.md"
 
       - alert: LictorOldCaExpires
         expr: min by (ca) (lictor_ca_previous_expires_seconds) < 180 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The previous {{ $labels.ca }} CA expires in {{ $value | humanizeDuration }}"
-          action: "Give the current CA to clients that have a copy of the old one: see docs/tasks/node-certificates.md"
+          action: "Give the current CA to clients that have a copy of the old one: see docs/tasks/certificates.md"
 
       - alert: LictorCaNotRotated
         expr: min by (ca) (lictor_ca_expires_seconds and lictor_ca_rotation_seconds < 0) < 365 * 86400

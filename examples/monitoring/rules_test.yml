@@ -143,7 +143,7 @@ tests:
           - exp_labels: {severity: info, ca: node}
             exp_annotations:
               summary: "The node CA is due for rotation in 30d 0h 0m 0s"
-              action: "Nothing yet: the current CA stays trusted until it expires. See docs/tasks/node-certificates.md"
+              action: "Nothing yet: the current CA stays trusted until it expires. See docs/tasks/certificates.md"
       - eval_time: 15m
         alertname: LictorCaNotRotated
         exp_alerts:

@@ -90,7 +90,7 @@ def test_the_operations_guide_works_as_written(machines: Machines) -> None:
         "Lost quorum": lambda: machines.type("server-2, server-3", "systemctl stop lictor-agent"),
         "Replace the host of a client agent": lambda: machines.add("web"),
     }
-    pages = ("monitoring", "operations")
+    pages = ("monitoring", "operations", "certificates")
     for step in (step for page in pages for step in steps(f"tasks/{page}.md")):
         happens.pop(step.title, lambda: None)()
         machines.type(step.where, step.script)

@@ -185,4 +185,4 @@ class CertificateRenewal:
             log.warning("%s: %s", self.warning, _ADVICE)
 
 
-_ADVICE = "if the clock is right and no renewal follows, see docs/tasks/node-certificates.md#troubleshooting"
+_ADVICE = "if the clock is right and no renewal follows, see docs/tasks/certificates.md#troubleshooting"

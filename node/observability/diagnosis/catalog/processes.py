@@ -60,7 +60,7 @@ NEXT_START_FAILS = Code(
     "their keys, tokens and state to belong to the user lictor",
     {
         Case.NO_DATA: "do not stop this server yet, because its memory may have the only copy. First save the state "
-        "to another disk: lictor snapshot save FILE; then follow docs/tasks/operations.md#deleted-data",
+        "to another disk: lictor snapshot save FILE; then follow docs/reference/recovery.md#deleted-data",
     },
 )
 UNIT_DISABLED = Code(
