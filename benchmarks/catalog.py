@@ -35,6 +35,7 @@ _PAIRS = "lictor,haproxy,envoy,consul"
 CATALOG = {
     "calibration": Published(1, ["control_plane.calibration"]),
     "everyday": Published(4, ["control_plane.everyday"], "consul"),
+    "intentions": Published(2.5, ["control_plane.intentions --limit 10"], "consul"),
     "replication": Published(
         6,
         [

@@ -54,6 +54,15 @@ class Request(NamedTuple):
     path: str
     body: bytes = b""
 
+    def encode(self, token: str, *, closes: bool = False) -> bytes:
+        """Return it with the headers that Consul's Go client sends."""
+        length = "" if self.method == "GET" else f"Content-Length: {len(self.body)}\r\n"
+        close = "Connection: close\r\n" if closes else ""
+        return (
+            f"{self.method} /v1/{self.path} HTTP/1.1\r\nHost: 127.0.0.1:8500\r\nUser-Agent: Go-http-client/1.1\r\n"
+            f"{length}X-Consul-Token: {token}\r\nAccept-Encoding: gzip\r\n{close}\r\n"
+        ).encode() + self.body
+
 
 def _value(number: int) -> bytes:
     return b"%256d" % number
@@ -134,15 +143,8 @@ class Application:
         return turns.Meter(self.site.pids.values(), partial(clients.send, each))
 
     def _next(self, kind: str, *, closes: bool) -> bytes:
-        """Return the next request, with the headers that Consul's Go client sends."""
         self._sent += 1
-        method, path, body = REQUESTS[kind](self._sent, self._sessions[self._sent % SESSIONS])
-        length = "" if method == "GET" else f"Content-Length: {len(body)}\r\n"
-        close = "Connection: close\r\n" if closes else ""
-        return (
-            f"{method} /v1/{path} HTTP/1.1\r\nHost: 127.0.0.1:8500\r\nUser-Agent: Go-http-client/1.1\r\n{length}"
-            f"X-Consul-Token: {self._token}\r\nAccept-Encoding: gzip\r\n{close}\r\n"
-        ).encode() + body
+        return REQUESTS[kind](self._sent, self._sessions[self._sent % SESSIONS]).encode(self._token, closes=closes)
 
 
 def start(stack: ExitStack, name: str, program: str) -> Application:

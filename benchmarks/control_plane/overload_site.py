@@ -63,15 +63,15 @@ class Api(NamedTuple):
 class Site(ExitStack):
     """A running cluster. Each node has its own loopback address. Leaving the ``with`` block kills the processes."""
 
-    def __init__(self, directory: Path, agents: int) -> None:
+    def __init__(self, directory: Path, agents: int, servers: int = SERVERS) -> None:
         super().__init__()
         self._directory = directory
         self._ports = dict(zip(("http", "dns", "server", "serf_lan"), free_ports(4), strict=True))
         self._key = base64.b64encode(os.urandom(32)).decode()
         root = str(uuid.uuid4())
-        nodes = [Api(f"127.0.9.{number + 1}", self._ports["http"], root) for number in range(SERVERS + agents)]
-        self.servers = nodes[:SERVERS]
-        self.agents = nodes[SERVERS:]
+        nodes = [Api(f"127.0.9.{number + 1}", self._ports["http"], root) for number in range(servers + agents)]
+        self.servers = nodes[:servers]
+        self.agents = nodes[servers:]
         self.dns_port = self._ports["dns"]
         self.pids: dict[Api, int] = {}
         self.policy = ""
@@ -87,7 +87,8 @@ class Site(ExitStack):
         for agent in self.agents:
             agent.insist("kv/ready", 1)
         self.agents[0].insist(
-            "operator/raft/configuration", until=lambda raft: sum(row["Voter"] for row in raft["Servers"]) == SERVERS
+            "operator/raft/configuration",
+            until=lambda raft: sum(row["Voter"] for row in raft["Servers"]) == len(self.servers),
         )
 
     def attach_agent(self, program: str, *, to_leader: bool, calls_leader: bool) -> None:
@@ -124,7 +125,7 @@ class Site(ExitStack):
         role = {}
         if node in self.servers:
             tokens["master"] = node.token
-            role = {"server": True, "bootstrap_expect": SERVERS}
+            role = {"server": True, "bootstrap_expect": len(self.servers)}
         return {
             "node_name": "node-" + node.host.rpartition(".")[2],
             "data_dir": str(self._directory / node.host),

@@ -261,6 +261,28 @@ EVERYDAY = [
     Table("16 clients", EVERYDAY_COLUMNS, _rows(REQUESTS)),
     Table("One client", EVERYDAY_COLUMNS, [Row(f"{kind}:1", REQUESTS[kind]) for kind in ("flags", "read")]),
 ]
+INTENTIONS = Table(
+    "8 clients",
+    [
+        *_cpu("Lictor", Consul="Consul", baseline="the previous release"),
+        _ratio("baseline/Consul", "The previous release, Consul = 1"),
+    ],
+    _rows(
+        {
+            "key": "Write a key",
+            "register": "Register an instance",
+            "register-after-denials": "Register an instance after 400 denials",
+            "allow": "Create an intention that allows",
+            "denial": "Create an intention that denies",
+            "check": "`intentions/check`",
+            "match": "`intentions/match`",
+            "defaults": "Write `service-defaults`",
+            "resolver": "Write a resolver",
+            "policy": "Create a policy",
+            "token": "Create a token",
+        }
+    ),
+)
 WRITES = _rows(
     {"put:1": "Keys, one client", "put:64": "Keys, 64 clients", "register:64": "Registrations, 64 clients"}
 )
@@ -458,6 +480,7 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "hand_over": [Table("The leader stops gracefully", LICTOR, HAND_OVER)],
     "overload": OVERLOAD,
     "everyday": EVERYDAY,
+    "intentions": [INTENTIONS],
     "replication": REPLICATION,
     "new_connections": NEW_CONNECTIONS,
     "restarts": [RESTARTS],

@@ -7,6 +7,8 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -52,6 +54,13 @@ def checked_out(commit: str, folder: Path) -> Release:
         )
         (tree / "compiled").touch()
     return Release(name, tree)
+
+
+def previous_program(stack: ExitStack) -> str:
+    """Return a script that runs the previous release, without a compiled proxy. The stack deletes the script."""
+    from tests.support.nodes.released import released  # imported late: few benchmarks need it
+
+    return Release("previous", released()).program(Path(stack.enter_context(tempfile.TemporaryDirectory())))
 
 
 def benchmark_module(checkout: Path, name: str) -> str:
