@@ -90,10 +90,12 @@ async def test_a_denial_or_revocation_for_an_instance_of_a_native_application_wa
         (entry({"Name": "job:job-1"} | DENY), "/v1/config"),
         (DENY, f"{exact}source=job-1&destination=web"),
         (DENY, f"{exact}source=web&destination=job-1"),
-        ({"Kind": "instance", "Value": "job-1"}, "/v1/connect/revocations"),
     ):
         (text,) = await warnings(node, body, path)
         assert "job:job-1 is a native application" in text
+    await register(node, "other", {"Service": "job", "ID": "job-1"})  # a revocation stops this one, so it is stored
+    (text,) = await warnings(node, {"Kind": "instance", "Value": "job-1"}, "/v1/connect/revocations")
+    assert "job:job-1 is a native application" in text
     assert await warnings(node, DENY, f"{exact}source=job&destination=web") == []
     for subject in {"Kind": "service", "Value": "job"}, {"Kind": "instance", "Value": "web-1"}:
         assert await warnings(node, subject, "/v1/connect/revocations") == []
