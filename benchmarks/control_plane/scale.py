@@ -21,6 +21,7 @@ import argparse
 import asyncio
 import functools
 import gc
+import itertools
 import json
 import os
 import random
@@ -178,10 +179,11 @@ class Agent:
                     changed.set()
 
         async def report() -> None:
-            while await changed.wait():
+            for number in itertools.count():
+                await changed.wait()
                 changed.clear()
                 rows = [AppliedProxy(row.id, service, indexes, destinations=(service,))]
-                await call_operator(self.backend, ReportApplied(to_msgpack(rows)))
+                await call_operator(self.backend, ReportApplied(to_msgpack(rows), number=number))
 
         self.tasks += map(asyncio.create_task, (report(), *(follow(*view) for view in views)))
 

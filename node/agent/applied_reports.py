@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import uuid
 from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
@@ -52,6 +53,8 @@ class AppliedReports:
         self._streams = streams
         self._cache = cache
         self._changed = asyncio.Event()
+        self._process = uuid.uuid4().hex
+        self._number = 0
         self._reported: tuple[AppliedProxy, ...] = ()
         self._is_delivered = options.is_server
         """Whether the current server has ``_reported``. Even an empty report matters, as it replaces older ones."""
@@ -86,8 +89,10 @@ class AppliedReports:
     async def _send(self, rows: tuple[AppliedProxy, ...]) -> None:
         self._reported = rows
         self._is_delivered = True
+        self._number += 1
+        report = ReportApplied(to_msgpack(rows), process=self._process, number=self._number)
         try:
-            await call_operator(self._backend, ReportApplied(to_msgpack(rows)))
+            await call_operator(self._backend, report)
         except (Unsupported, BadRequest, Refused) as error:  # by a server of 0.14.0
             log.debug("agent: the server does not accept reports of applied configuration: %s", error)
         except NodeError as error:

@@ -114,6 +114,10 @@ class ReportApplied(OperatorRpc[None], frozen=True):
     proxies: bytes
     """A tuple of `AppliedProxy`, as MessagePack."""
     node: str = ""
+    process: str = ""
+    """Changes when the agent restarts."""
+    number: int = 0
+    """Counts that process's reports. They can arrive in any order, for example at a server that was paused."""
 
 
 class Origin(Wire, frozen=True):
@@ -195,7 +199,10 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
 
     node: str
     age_s: float
+    """Since the first report of the agent's process to this server."""
     proxies: tuple[ProxyStatus, ...]
+    process: str = ""
+    number: int = 0
 
 
 class CompareApplied(OperatorRpc[list[NodeStatus]], frozen=True):

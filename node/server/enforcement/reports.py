@@ -40,8 +40,10 @@ _LINKED_ROWS = canonical("connect.linked_rows", {})
 
 
 class _Report(msgspec.Struct, frozen=True):
-    at: float
-    """Loop time."""
+    process: str
+    since: float
+    """The loop time of that process's first report."""
+    number: int
     proxies: tuple[AppliedProxy, ...]
 
 
@@ -61,9 +63,14 @@ class AppliedReports:
     async def record(self, rpc: ReportApplied) -> None:
         """Record an agent's report. Raises BadRequest."""
         node = rpc.node or self._node
-        if node not in self._reports:
+        proxies = read(rpc.proxies, tuple[AppliedProxy, ...])
+        last = self._reports.get(node)
+        if last is None:
             self._make_room()
-        self._reports[node] = _Report(self._loop.time(), read(rpc.proxies, tuple[AppliedProxy, ...]))
+        if last is None or last.process != rpc.process:
+            self._reports[node] = _Report(rpc.process, self._loop.time(), rpc.number, proxies)
+        elif rpc.number > last.number:
+            self._reports[node] = _Report(rpc.process, last.since, rpc.number, proxies)
         if self._loop.time() >= self._awaited_until:
             await wait_for_event(self._release, HOLD_S)
 
@@ -72,7 +79,9 @@ class AppliedReports:
         nodes = self._store().nodes.rows
         if len(self._reports) > 2 * len(nodes):
             recent = self._loop.time() - 60  # a new node may report before it is registered
-            self._reports = {node: item for node, item in self._reports.items() if node in nodes or item.at > recent}
+            self._reports = {
+                node: item for node, item in self._reports.items() if node in nodes or item.since > recent
+            }
         if len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
 
@@ -88,8 +97,8 @@ class AppliedReports:
         statuses = []
         for node in list(self._reports) if rpc.nodes is None else rpc.nodes:
             if (report := self._reports.get(node)) is not None:
-                age_s = self._loop.time() - report.at
-                statuses.append(NodeStatus(node, age_s, comparison.of(report.proxies)))
+                age_s = self._loop.time() - report.since
+                statuses.append(NodeStatus(node, age_s, comparison.of(report.proxies), report.process, report.number))
                 await pause()
         return statuses
 

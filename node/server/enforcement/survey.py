@@ -20,6 +20,7 @@ from node.backend.protocol.enforcement_rpcs import (
     NodeStatus,
     Origin,
     ProxyProblem,
+    ProxyStatus,
     Reason,
     State,
 )
@@ -131,9 +132,7 @@ class Surveys:
         """Return the verdicts by node."""
         others = (self._ask(*server, request) for server in self._other_servers())
         responses = await gather(self._reports.compare(request), *others)
-        # An agent that has changed servers has a report on both. The newer one comes last.
-        statuses = sorted((item for items in responses for item in items or ()), key=lambda item: -item.age_s)
-        reported = {item.node: item.proxies for item in statuses}
+        reported = _newest_reports([item for items in responses for item in items or ()])
         has_old_servers = None in responses
         found = {}
         for node in {*registered, *reported} if request.nodes is None else request.nodes:
@@ -174,6 +173,14 @@ class Surveys:
                 problems.append(ProxyProblem(verdict.node, status.id, status.service, reason, lag_s))
         problems.sort(key=lambda problem: (problem.node, problem.id))
         return Enforcement(question.index if has_change else 0, origin, enforced, tuple(problems))
+
+
+def _newest_reports(statuses: list[NodeStatus]) -> dict[str, tuple[ProxyStatus, ...]]:
+    """Return each node's newest report. An agent that has changed servers has one on each."""
+    oldest_first = sorted(statuses, key=lambda item: -item.age_s)
+    processes = {item.node: item.process for item in oldest_first}
+    in_order = sorted(statuses, key=lambda item: item.number)
+    return {item.node: item.proxies for item in in_order if item.process == processes[item.node]}
 
 
 def _state_of(verdict: Verdict) -> State | None:

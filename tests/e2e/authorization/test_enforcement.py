@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from node.backend.acl.access_control import without_acls
+from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Reason, Subject, get_enforcement
 from node.errors import NoLeader, Unsupported
 from node.observability.diagnosis.rules import enforcement as rules
@@ -393,3 +395,21 @@ async def test_a_replaced_process_counts_while_it_drains(tmp_path: Path) -> None
             assert DB in await mesh.behind(*DENY)
             await apply_next_intentions()
             await mesh.enforced(*DENY)
+
+
+async def test_a_report_that_arrives_late_does_not_replace_a_newer_one(tmp_path: Path, monkeypatch) -> None:
+    """A server that was paused reads the reports of agents that have since moved to another server."""
+    sent = []
+    monkeypatch.setattr(
+        "node.agent.applied_reports.call_operator",
+        lambda backend, rpc: (sent.append(rpc), call_operator(backend, rpc))[1],
+    )
+    async with site(tmp_path, servers=3) as mesh:
+        await mesh.start("db-1")
+        await mesh.enforced("intentions", "confirm")
+        late = replace(next(rpc for rpc in reversed(sent) if b"db-1" in rpc.proxies), node="client-1")
+        await mesh.enforced(*DENY)
+        backends = [mesh.agent(f"server-{number}").applied_reports._backend for number in (1, 2, 3)]
+        await asyncio.gather(*(call_operator(backend, late) for backend in backends))
+        code, output = await mesh.lictor("intentions", "confirm")
+        assert (code, output) == (0, "Enforced on 1 proxy\n")
