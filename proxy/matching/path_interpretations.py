@@ -2,14 +2,16 @@
 
 Apps differ in whether they drop ``;parameters``, treat a backslash as a slash, merge slashes and remove dot segments,
 and in whether they do so before or after they decode escapes. Some keep an escaped slash inside its segment, some
-decode twice, and some tolerate malformed text. Each character of a path here represents one byte.
+decode twice, and some tolerate malformed text. A handler that is mounted at a prefix reads the rest as a path of its
+own. Each character of a path here represents one byte.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from string import ascii_letters, digits
 from typing import Final
 from urllib.parse import unquote
@@ -17,6 +19,8 @@ from urllib.parse import unquote
 INTERPRETATIONS_MAX: Final = 96
 INTERPRETATIONS_BYTES_MAX: Final = 1 << 19
 """Bounds on the work for one request. Ordinary paths have fewer than ten interpretations."""
+PARENT_SEGMENTS_MAX: Final = 16
+_TOO_MANY: Final = "the path has too many possible interpretations"
 
 _KEPT_SLASH: Final = "\u0100"
 """Stands for a ``%2F`` that an app leaves inside its segment."""
@@ -29,6 +33,8 @@ _OVERLONG: Final = re.compile(
 _IGNORABLE: Final = re.compile(r"[\x00-\x1f\x7f\udc80-\udcff\ufeff]")
 _LATIN_1: Final = {0xDC00 + byte: byte for byte in range(0x80, 0x100)}
 _SEPARATOR: Final = re.compile(r"[/\\]")
+_MOUNTED_HOST: Final = re.compile(r"(?<=[^/:])(?=(/{2,}[^/]*/?))")
+"""What a URL parser takes for a host, if the path before it was removed. No mount point ends like a scheme."""
 _SPELLINGS: Final = [
     [chr(byte) if chr(byte) in ascii_letters + digits + "/-._~" + kept else escape % byte for byte in range(256)]
     + [escape % ord("/")]
@@ -57,10 +63,15 @@ def path_interpretations(path: str) -> list[set[str]]:
 
 
 def decoded_path_interpretations(path: str) -> set[str]:
-    """Return each interpretation of a path as text. Raises :class:`TooManyInterpretations`."""
-    encoded_paths = _closure({path}, _BEFORE_DECODING)
+    """Return each interpretation of a path as text, also those of mounted handlers.
+
+    Raises :class:`TooManyInterpretations`.
+    """
+    encoded_paths = _closure(chain([path], _without_mounted_host(path)), _BEFORE_DECODING)
     decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in encoded_paths}
-    return {text for item in _closure(decoded, _AFTER_DECODING) for text in (_text(item), _text_or_latin_1(item))}
+    whole = _closure(decoded, (*_AFTER_DECODING, _without_single_dots))
+    paths = _bounded(chain(whole, *map(_resolved_below_mount, whole)))
+    return {text for item in paths for text in (_text(item), _text_or_latin_1(item))}
 
 
 def escapes_prefix(prefix: str, rest: str) -> bool:
@@ -89,16 +100,47 @@ def escapes_prefix(prefix: str, rest: str) -> bool:
 
 def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
     """Return the paths, and the results of applying the steps to them in any order."""
-    results = set(paths)
+    results = _bounded(paths)
     pending = list(results)
     while pending:
         path = pending.pop()
-        if len(results) > INTERPRETATIONS_MAX or len(results) * len(path) > INTERPRETATIONS_BYTES_MAX:
-            raise TooManyInterpretations("the path has too many possible interpretations")
+        _check_size(results, path)
         new = {step(path) for step in steps} - results
         results |= new
         pending += new
     return results
+
+
+def _bounded(paths: Iterable[str]) -> set[str]:
+    results: set[str] = set()
+    for path in paths:
+        results.add(path)
+        _check_size(results, path)
+    return results
+
+
+def _check_size(results: set[str], path: str) -> None:
+    if len(results) > INTERPRETATIONS_MAX or len(results) * len(path) > INTERPRETATIONS_BYTES_MAX:
+        raise TooManyInterpretations(_TOO_MANY)
+
+
+def _without_mounted_host(path: str) -> Iterator[str]:
+    """A handler at ``/a`` that parses the rest as a URL reads ``/a//host/b`` as ``/a/b``."""
+    for count, host in enumerate(_MOUNTED_HOST.finditer(path)):
+        if count > INTERPRETATIONS_MAX:
+            raise TooManyInterpretations(_TOO_MANY)
+        yield f"{path[: host.start()]}/{path[host.end(1) :]}"
+
+
+def _resolved_below_mount(path: str) -> Iterator[str]:
+    """A file server at ``/a`` stays in its directory, so it reads ``/a/../b`` as ``/a/b``."""
+    segments = path.split("/")
+    parents = segments.count("..")
+    if parents > PARENT_SEGMENTS_MAX:
+        raise TooManyInterpretations(_TOO_MANY)
+    first = segments.index("..") if parents else 0
+    for end in range(max(2, first - parents + 1), first + 1):
+        yield "/".join(segments[:end]) + _without_dot_segments("/" + "/".join(segments[end:]))
 
 
 def _spellings(decoded: str) -> set[str]:
@@ -128,6 +170,11 @@ def _without_dot_segments(path: str) -> str:
     if path.endswith(("/.", "/..")):
         segments.append("")
     return "/" + "/".join(segments)
+
+
+def _without_single_dots(path: str) -> str:
+    """Path libraries, such as Python's and Rust's, drop ``.`` but keep ``..``."""
+    return re.sub(r"/\.(?=/)", "", path)
 
 
 def _without_final_dot_segment(path: str) -> str:

@@ -5,5 +5,9 @@ import { unescape } from "node:querystring";
 
 createServer((request, response) => {
   const parsed = URL.parse(request.url, "http://app")?.pathname ?? request.url;
-  response.end([unescape(parsed), posix.normalize(unescape(request.url))].join("\x01"));
+  const paths = [unescape(parsed), posix.normalize(unescape(request.url))];
+  // Express removes the mount point from the URL that a handler gets.
+  const mounted = request.url.startsWith("/files/") && URL.parse(request.url.slice("/files".length), "http://app");
+  if (mounted) paths.push(`/files${unescape(mounted.pathname)}`);
+  response.end(paths.join("\x01"));
 }).listen(Number(process.argv[2]), "127.0.0.1");

@@ -107,6 +107,7 @@ def denied_readings(servers: dict[str, int], rules: list[Any], target: str) -> d
 
 
 def targets() -> Iterator[str]:
+    yield from ("/files/../key", "/files/x/%2e%2e/../key", "/files//x/key", "/files/..%2Fkey")
     chance = random.Random(0)
     for _ in range(TARGETS):
         segments = (chance.choice(chance.choice([NAMES, NAMES, DOTS])) for _ in range(chance.randint(1, 4)))

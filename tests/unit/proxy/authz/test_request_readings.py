@@ -91,7 +91,7 @@ def test_a_path_with_too_many_readings_is_ambiguous(limit: str, needed: int, mon
 
 
 def test_the_readings_of_lenient_apps_are_included() -> None:
-    assert paths.decoded_path_interpretations("/a/b/c/..") == {"/a/b/c/..", "/a/b/", "/a/b"}
+    assert paths.decoded_path_interpretations("/a/b/c/..") == {"/a/b/c/..", "/a/b/", "/a/b", "/a/b/c/"}
     for path in ("/%c1%a1%c0%afb", "/%u0061/b", "/a%09/b", "/a%ff/b"):
         assert "/a/b" in paths.decoded_path_interpretations(path)
     for prefix, rest, escapes in (

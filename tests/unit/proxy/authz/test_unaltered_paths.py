@@ -17,6 +17,7 @@ REST = Permission("allow", HTTPMatch(path_prefix="/"))
 PUBLIC = (Permission("allow", HTTPMatch(path_prefix="/public/")),)
 NO_ADMIN = (Permission("deny", HTTPMatch(path_prefix="/admin")), REST)
 NO_CAFE = (Permission("deny", HTTPMatch(path_prefix="/café")), REST)
+NO_KEY = (Permission("deny", HTTPMatch(path_exact="/files/key")), REST)
 NO_DELETE = (Permission("deny", HTTPMatch(path_prefix="/admin", methods=("DELETE",))), REST)
 TOKEN = JwtRequirement(providers=(ProviderRef("login"),))
 ADMIN_WITH_TOKEN = (Permission("allow", HTTPMatch(path_prefix="/admin"), jwt=TOKEN), REST)
@@ -46,12 +47,25 @@ def forwarded(permissions: tuple[Permission, ...], request: Request) -> str | No
         (PUBLIC, "/public/.", "/public/"),
         (NO_ADMIN, "//host/admin", "/host/admin"),
         (NO_ADMIN, "/a/../admin//../b", "/b"),
+        (NO_ADMIN, "/./admin/../b", "/b"),
+        (NO_ADMIN, "/a/../b", "/a/../b"),
+        (NO_ADMIN, "/a/.." * 17 + "/b", "/b"),
+        (NO_ADMIN, "/a/" * 200, "/a" * 200 + "/"),
+        (NO_KEY, "/files/../key", "/key"),
+        (NO_KEY, "/files/a/%2e%2e/%2e%2e/key", "/key"),
+        (NO_KEY, "/files/../a/../key", "/key"),
+        (NO_KEY, "/files/..;/key", None),
+        (NO_KEY, "/files/..%2Fkey", None),
+        (NO_KEY, "/files//host/key", "/files/host/key"),
+        (NO_KEY, "/files/a//host/key", "/files/a//host/key"),
+        (NO_KEY, "/files/https://host/key", "/files/https://host/key"),
         (NO_ADMIN, "/caf%E9", "/caf%E9"),
         (NO_ADMIN, "/\N{EURO SIGN}", None),
         (NO_CAFE, "/caf%E9", None),
         (ADMIN_WITH_TOKEN, "/admin/../a", "/a"),
         (ADMIN_WITH_TOKEN, "/a//b", "/a//b"),
     ],
+    ids=lambda value: value[:40] if isinstance(value, str) else None,
 )
 def test_the_forwarded_path(permissions: tuple[Permission, ...], sent: str, expected: str | None) -> None:
     assert forwarded(permissions, request_for(sent)) == expected
