@@ -2,7 +2,7 @@
 
 It appears once the app has listened, and tests the address that the sidecar dials. If that is in the agent's network
 namespace, the agent probes it, also after the sidecar has exited. Otherwise only a connected built-in sidecar can.
-While nobody can probe, the check keeps its last result.
+While nobody can probe, the check keeps its last result. Once the app listens, its command's failure is cleared.
 
 The check is no part of the instance's registration. It is saved separately, in a file that release 0.14.0 ignores.
 """
@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from node.agent.checks.outage import INTERVAL_S, Outage
 from node.agent.local import Item, LocalCheck, LocalState, Owner
-from node.agent.registrations import REBOOTED_OUTPUT
+from node.agent.registrations import REBOOTED_OUTPUT, NotRegistered, NotSaved, Registrations
 from node.agent.store import AgentStore, AppTarget, SavedAppCheck
 from node.agent.streams.connected import AppAccess, ConnectedSidecar
 from node.agent.streams.manager import SidecarStreams
@@ -32,11 +32,21 @@ from node.tasks import Tasks, wait_for_event
 from proxy.net.jobs import rounds
 from proxy.net.proc import has_udp_server
 from proxy.net.reachable import accepts_connections
-from raftstate.model.rows.app_check import APP_CHECK, APP_CHECK_PREFIX, SIDECAR_PROBES_NOTE, is_own_check, opts_out
+from raftstate.model.rows.app_check import (
+    APP_CHECK,
+    APP_CHECK_PREFIX,
+    SIDECAR_PROBES_NOTE,
+    command_check_id,
+    is_own_check,
+    opts_out,
+)
 from raftstate.model.rows.catalog import CRITICAL, PASSING, ServiceInstance
-from raftstate.model.values.address import LOOPBACK, host_port
+from raftstate.model.values.address import LOOPBACK, host_port, is_loopback
 
 log = logging.getLogger("lictor.agent.checks")
+
+LOOK_ELSEWHERE_S = 15.0
+"""How often to look whether an app that is down serves elsewhere. That costs more than a probe."""
 
 
 @dataclass(slots=True)
@@ -54,10 +64,13 @@ class _Watch:
 class AppChecks:
     """Adds, runs and removes the check of each instance, as its registration and its sidecar change."""
 
-    def __init__(self, local: LocalState, streams: SidecarStreams, store: AgentStore) -> None:
+    def __init__(
+        self, local: LocalState, streams: SidecarStreams, store: AgentStore, registrations: Registrations
+    ) -> None:
         self._local = local
         self._streams = streams
         self._store = store
+        self._registrations = registrations
         self._tasks = Tasks("app checks")
         self._watches: dict[str, _Watch] = {}
         """By instance."""
@@ -75,7 +88,8 @@ class AppChecks:
         self._check_services = {id: check.row.service_id for id, check in self._local.checks.items()}
         self._local.listen(self._changed)
         for saved in saved_checks:
-            watch = self._watches[saved.instance] = _Watch(saved.target, saved=saved)
+            watch = _Watch(saved.target, saved=saved)
+            self._watches[saved.instance] = watch
             if self._is_wanted(saved.instance):
                 self._publish(saved.instance, watch, is_listening=saved.is_listening and not has_rebooted)
                 if has_rebooted:
@@ -98,7 +112,8 @@ class AppChecks:
             check_id = service_id
             service_id = self._check_services.pop(check_id, "")
             if (check := self._local.checks.get(check_id)) is not None:
-                service_id = self._check_services[check_id] = check.row.service_id
+                service_id = check.row.service_id
+                self._check_services[check_id] = service_id
         service = self._local.services.get(service_id)
         proxy = service.row.proxy if service is not None else None
         self._schedule_update(proxy.destination_service_id if proxy is not None else service_id)
@@ -110,7 +125,8 @@ class AppChecks:
         self._due.add(instance)
 
     def _update_due(self) -> None:
-        instances, self._due = self._due, set()
+        instances = self._due
+        self._due = set()
         if self._is_running:
             for instance in sorted(instances):
                 self._update(instance)
@@ -124,7 +140,8 @@ class AppChecks:
             self._end(instance)
             return
         if watch is None:
-            watch = self._watches[instance] = _Watch(target)
+            watch = _Watch(target)
+            self._watches[instance] = watch
         elif watch.task is not None and watch.target == target and watch.sidecar is sidecar:
             return
         if watch.task is not None:
@@ -156,9 +173,13 @@ class AppChecks:
             self._remove_check(instance, watch)  # it was deregistered, and returns only once the app listens
         if sidecar is not None:
             return _dialed_by(sidecar, app)
-        if watch is None or watch.saved is None:
+        if watch is None or (watch.saved is None and not self._has_failed(instance)):
             return None
         return _without_sidecar(watch.target, app)
+
+    def _has_failed(self, instance: str) -> bool:
+        """Whether a sidecar has reported the failure of the instance's command."""
+        return command_check_id(instance) in self._local.checks
 
     def _end(self, instance: str) -> None:
         if (watch := self._watches.pop(instance, None)) is not None:
@@ -177,6 +198,7 @@ class AppChecks:
         """Probe the app until cancelled, if anyone can."""
         loop = asyncio.get_running_loop()
         outage = Outage()
+        look_at = 0.0
         for _ in rounds():
             watch.wake.clear()
             started_at = loop.time()
@@ -189,8 +211,11 @@ class AppChecks:
             was_listening = watch.saved is not None and watch.saved.is_listening
             if is_listening and not was_listening:
                 self._publish(instance, watch, is_listening=True)
-            elif is_down and was_listening:
-                self._report_down(instance, watch)
+            elif is_down and watch.saved is not None and (was_listening or started_at >= look_at):
+                look_at = started_at + LOOK_ELSEWHERE_S
+                await self._report_down(instance, watch)
+            if is_listening and self._has_failed(instance):
+                await self._clear_failure(instance)
             await wait_for_event(watch.wake, outage.pause_s(loop.time()) if watch.saved else INTERVAL_S)
 
     async def _probe(self, watch: _Watch) -> bool | None:
@@ -205,10 +230,15 @@ class AppChecks:
                         return None if result.text else not result.cause
         return None
 
-    def _report_down(self, instance: str, watch: _Watch) -> None:
-        if watch.target.is_local and has_udp_server(watch.target.ports):
-            self._remove_check(instance, watch)  # the app serves UDP, so another program had listened
-        else:
+    async def _clear_failure(self, instance: str) -> None:
+        """The app may have been started by hand, or beside Envoy or a shared proxy, which do not clear it."""
+        with suppress(NotRegistered, NotSaved):
+            await self._registrations.deregister_check(command_check_id(instance), Owner.AGENT)
+
+    async def _report_down(self, instance: str, watch: _Watch) -> None:
+        if await _serves_elsewhere(watch.target):
+            self._remove_check(instance, watch)  # another program had listened
+        elif watch.saved is not None:
             self._publish(instance, watch, is_listening=False)
 
     def _publish(self, instance: str, watch: _Watch, *, is_listening: bool) -> None:
@@ -234,6 +264,18 @@ class AppChecks:
         if saved != watch.saved:
             watch.saved = saved
             self._store.save_soon(instance, saved)
+
+
+async def _serves_elsewhere(target: AppTarget) -> bool:
+    """Whether the app takes calls without its sidecar: over UDP, or at its registered address instead of loopback."""
+    if not target.is_local:
+        return False
+    if has_udp_server(target.ports):
+        return True
+    address = target.registered_address
+    if not address or address == target.address or not is_loopback(target.address):
+        return False
+    return bool(await accepts_connections([(address, port) for port in target.registered_ports]))
 
 
 def _dialed_by(sidecar: ConnectedSidecar, app: ServiceInstance) -> AppTarget | None:

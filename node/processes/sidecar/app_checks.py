@@ -20,6 +20,7 @@ from raftstate.model.rows.app_check import (
     APP_CHECK_PREFIX,
     COMMAND_CHECK,
     SIDECAR_PROBES_NOTE,
+    command_check_id,
     is_own_check,
     opts_out,
 )
@@ -79,7 +80,7 @@ def _check_id(instance: str) -> str:
 
 def report_failure(api: ApiClient, instance: str, failure: str) -> None:
     """Make an instance critical because its command has failed, until `clear_failure`. Raises UserFacingError."""
-    check_id = _command_check_id(instance)
+    check_id = command_check_id(instance)
     check = {"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _COMMAND_TTL}
     api.agent.register_check(check | {"Status": WARNING})  # the catalog gets an output only with a new status
     api.agent.update_check(check_id, CRITICAL, failure)
@@ -97,7 +98,7 @@ def report_server_failure(api: ApiClient, instance: str, failure: str) -> None:
     if listening is None:
         report_failure(api, instance, failure)
     elif listening["Notes"] == SIDECAR_PROBES_NOTE:  # and this sidecar is about to exit
-        check_id = _command_check_id(instance)
+        check_id = command_check_id(instance)
         check = {"CheckID": check_id, "Name": COMMAND_CHECK, "ServiceID": instance, "TTL": _RESTART_TTL}
         api.agent.register_check(check | {"Status": PASSING})
         api.agent.update_check(check_id, PASSING, failure)
@@ -105,11 +106,7 @@ def report_server_failure(api: ApiClient, instance: str, failure: str) -> None:
 
 def clear_failure(api: ApiClient, instance: str) -> None:
     """Remove the check of `report_failure`, if there is one. Raises UserFacingError."""
-    check_id = _command_check_id(instance)
+    check_id = command_check_id(instance)
     failures = api.agent.checks({"filter": f'Name == "{COMMAND_CHECK}"'}).fetch()
     if check_id in failures:  # the agent would log a warning about an unknown one
         api.agent.deregister_check(check_id)
-
-
-def _command_check_id(instance: str) -> str:
-    return f"service:{instance}:command"

@@ -13,6 +13,11 @@ APP_CHECK_META = "lictor-app-check"
 """The key of an instance's metadata with which it opts out."""
 
 
+def command_check_id(instance: str) -> str:
+    """Return the ID of the check that a sidecar adds when its command fails."""
+    return f"service:{instance}:command"
+
+
 def opts_out(meta: Mapping[str, str]) -> bool:
     """Whether an instance's metadata turns the agent's check off."""
     return meta.get(APP_CHECK_META, "").lower() == "false"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -265,6 +265,45 @@ async def test_a_program_that_borrows_the_port_of_a_udp_server_does_no_harm(tmp_
         async with registered(tmp_path, app.port) as node, sidecar(node, app.port):
             await expect(node, "passing")
             app.stop()
+            await expect(node, None)
+
+
+async def test_a_program_that_borrows_the_loopback_port_does_no_harm(tmp_path: Path, app: App) -> None:
+    with socket.create_server(("127.0.0.2", app.port)):
+        async with registered(tmp_path, app.port, Address="127.0.0.2") as node, sidecar(node, app.port):
+            await expect(node, "passing")
+            app.stop()
+            await expect(node, None)
+
+
+@pytest.mark.parametrize("has_sidecar", [True, False])
+async def test_a_failed_command_is_cleared_once_the_app_listens(
+    tmp_path: Path, app: App, probes, has_sidecar: bool
+) -> None:
+    app.stop()
+    failure = {"CheckID": "service:api:command", "Name": "Command running", "ServiceID": "api", "TTL": "1h"}
+    async with registered(tmp_path, app.port) as node, AsyncExitStack() as stack:
+        await stack.enter_async_context(sidecar(node, app.port))
+        await node.put("/v1/agent/check/register", failure)
+        if not has_sidecar:
+            await stack.aclose()
+        await more(probes)
+        await expect(node, None, **{"service:api:command": "critical"})
+        app.start()
+        await expect(node, "passing")
+        assert not node.agent.store.load()[1]
+
+
+async def test_an_app_that_returns_as_a_udp_server_is_not_critical(
+    tmp_path: Path, app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(app_checks, "LOOK_ELSEWHERE_S", 0.0)
+    async with registered(tmp_path, app.port) as node, sidecar(node, app.port):
+        await expect(node, "passing")
+        app.stop()
+        await expect(node, "critical")
+        with socket.socket(type=socket.SOCK_DGRAM) as server:
+            server.bind(("127.0.0.1", app.port))
             await expect(node, None)
 
 
