@@ -55,6 +55,7 @@ from node.server.membership.new_cluster import is_local_cluster
 from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.authority import MeshCa
 from node.server.storage import ServerStorage
+from raftstate.model.rows.acl import Token
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command
 from raftstate.state.machine import StateMachine
@@ -260,8 +261,16 @@ class ServerCore:
             responds_to_others=self.consensus.responds_to_others,
             is_secondary=self.is_secondary,
             is_throwaway=self._is_throwaway(),
-            first_token=initial_management_token(config, self.backend.host_id, self.replica.id, self.secrets.seal),
+            first_token=self._first_token(),
         )
+
+    def _first_token(self) -> Token | None:
+        return initial_management_token(self.config, self.backend.host_id, self.replica.id, self.secrets.seal)
+
+    def use_management_secret(self, secret: str) -> None:
+        """Stop using the previous content of ``acl_token_file``. Raises PkiError."""
+        if self.tokens is not None and self.tokens.set_management_secret(secret):
+            self.duties.first_token = self._first_token()
 
     def _is_throwaway(self) -> bool:
         return is_local_cluster(self.config) or self.options.is_dev

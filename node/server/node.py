@@ -153,3 +153,6 @@ class ServerNode:
         self.federation.use_renewed_certificate()
         self.peering.sync()
         self.certificates.save_key()
+        if self.certificates.take_ended_leak():
+            for connection in self.listener.connections:  # any of them may have a forged certificate
+                connection.abort()

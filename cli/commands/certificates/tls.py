@@ -7,12 +7,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
-from cli.errors import CliError, UsageError, UserFacingError
+from cli.commands.certificates.leaked_root import POLL_S, WAIT_FLAG, WAIT_S
+from cli.errors import CliError, NotEnforced, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import echo, print_json
+from cli.terminal.output import echo, name_list, note, one_line, print_json
+from cli.terminal.progress import Progress
 from node.config.toml_text import parse_toml
+from node.waiting import polls
 
 DEFAULT_DIR = "tls"
+_STEPS = {"trust": "Distributing the new CA", "retire": "Issuing certificates", "": "Dropping the old CA"}
 
 _DIR = Flag("dir", f"certificate directory (default ./{DEFAULT_DIR})", "DIR")
 
@@ -34,20 +38,58 @@ def create_ca(args: Args) -> None:
 @commands.add(
     "tls ca rotate",
     Flag("leaked", "stop trusting the old CA as soon as possible, and lock out nodes that are down", switch=True),
+    WAIT_FLAG,
     *API_FLAGS,
     example="-http-addr 127.0.0.1:8500",
 )
 def rotate_ca(args: Args) -> None:
-    """Rotate the node CA of a running cluster, without restarts."""
+    """Rotate the node CA of a running cluster, without restarts.
+
+    With -leaked, it waits until no live node trusts the old CA.
+    """
     is_leaked = args.boolean("leaked")
-    Api.of(args).ca.rotate_node_ca(is_leaked=is_leaked)
+    if args.given(WAIT_FLAG.name) and not is_leaked:
+        raise UsageError(f"lictor tls ca rotate: -{WAIT_FLAG.name} requires -leaked")
+    wait_s = args.seconds(WAIT_FLAG.name, WAIT_S) if is_leaked else 0.0
+    api = Api.of(args)
+    api.ca.rotate_node_ca(is_leaked=is_leaked)
     echo("Rotation started. Every live node gets a certificate from the new CA without a restart.")
     if is_leaked:
         echo("The old CA is dropped right after that. A node that is down now must join again.")
     else:
         echo("A node that is down now gets one when it returns, as long as the old CA is trusted.")
+    if wait_s:
+        _wait_until_dropped(api, wait_s)
+        echo("Take a new backup: servers that are rebuilt from an older one get the old CA.")
+        return
     echo("To follow its progress: lictor tls ca status")
     echo("Take a new backup once it has reached step 2: servers that are rebuilt from an older one get the old CA.")
+
+
+def _wait_until_dropped(api: Api, wait_s: float) -> None:
+    """The leader does the work, so an election only delays it. Raises NotEnforced."""
+    reader = api.copy_with(wait_s=0.0)
+    cause = ""
+    with Progress("Waiting for the nodes") as progress:
+        for _ in polls(wait_s, POLL_S):
+            try:
+                status = reader.ca.node_ca().fetch()
+            except UserFacingError as error:
+                cause = f"the leader ({error})"
+                continue
+            if status.get("IsSettled"):
+                echo("No live node trusts the old CA any longer.")
+                return
+            if not status["Step"] and "IsSettled" not in status:
+                note("Warning: the old CA is dropped, but an older release cannot confirm that all nodes know it.")
+                return
+            cause = name_list(status["WaitsFor"] or status.get("Unconfirmed", [])) or "the nodes"
+            progress.step = one_line(f"{_STEPS[status['Step']]}; waiting for {cause}")
+    raise NotEnforced(
+        f"the leaked CA is still trusted. The leader goes on, and waits for {one_line(cause)}\n"
+        "Expel a server that is down. Replace no other key until this shows no rotation, and names no node: "
+        "lictor tls ca status"
+    )
 
 
 @commands.add("tls ca status", *READ_FLAGS, example="-json")
@@ -58,6 +100,8 @@ def ca_status(args: Args) -> None:
         print_json(status)
     elif not status["Step"]:
         echo("One CA signs the nodes' certificates. No rotation is in progress.")
+        if names := status.get("Unconfirmed"):
+            echo(f"These nodes have not confirmed which CAs they trust: {one_line(name_list(names))}")
         if until := status["OldTrustedUntil"]:
             echo(f"It was rotated automatically. Nodes trust the old CA until {until}.")
             echo("HTTPS clients need the current ca.pem a week before the old CA expires, which may be sooner.")

@@ -59,6 +59,9 @@ def secure(args: Args) -> None:
         echo("`encrypt` no longer admits servers or datacenters.")
         _follow(api)
         echo("Done. Take a new backup: lictor snapshot save -encrypt FILE")
+        echo(
+            "The old mesh root stays trusted for now: lictor ca roots. To end that at once: lictor ca rotate -leaked"
+        )
     _print_exposed(api)
 
 

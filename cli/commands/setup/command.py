@@ -202,17 +202,17 @@ def _set_up_member(args: Args, directory: Path) -> None:
 
 @commands.add("setup rotate-token", DATA_DIR_FLAG, example="-data-dir /var/lib/lictor")
 def rotate_token(args: Args) -> None:
-    """Replace this server's management token, and delete its old ones. The first server restarts for that."""
+    """Replace this server's management token, and delete its old ones."""
     directory = directory_of(args)
     with as_owner(directory):
         if not (file := token_path(directory, MANAGEMENT)).exists() or not agent_address(directory):
             raise CliError(f"{file} does not exist: run this on a server that `lictor setup` has set up")
-        config, node = _load(args, directory)
+        config, _ = _load(args, directory)
         api = Api(trusted_address(), token=read_token(directory, MANAGEMENT))
 
     def load_token() -> None:
-        if config.acl_token_file:  # the agent accepts the token that it read from this file at its start
-            _start_agent(supervisor_of(directory), directory, node, restart=True)
+        if config.acl_token_file:  # the agent accepts the token that it last read from this file
+            api.agent.reload()
 
     replace_management_token(api, directory, load_token)
     echo(f"Replaced the management token in {file}")

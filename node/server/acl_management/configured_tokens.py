@@ -48,8 +48,9 @@ class ConfiguredTokens:
         if servers := await self._servers_with(HasConfiguredToken(token.secret_hash)):
             raise BadRequest(
                 f"this token is in the configuration of {', '.join(servers)}, and would remain a management token "
-                "there. First replace it in acl_token_file or acl.tokens.initial_management, and restart each of "
-                "those servers. After `lictor setup`, run this there instead: lictor setup rotate-token"
+                "there. First replace it in acl_token_file or acl.tokens.initial_management, and reload each of "
+                "those servers, or restart one that runs 0.14.0. After `lictor setup`, run this there instead: "
+                "lictor setup rotate-token"
             )
 
     async def _servers_with(self, request: HasConfiguredToken) -> list[str]:

@@ -35,17 +35,17 @@ class LaggingNodes:
         if not nodes:
             self._clean_since.setdefault(server, now)
 
-    def names(self, now: float) -> list[str]:
-        """Return the nodes that were reported within the quiet period."""
-        return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_period_s)
+    def names(self, now: float, share: float = 1.0) -> list[str]:
+        """Return the nodes that were reported within the quiet period, or within a share of it."""
+        return sorted(node for node, at in self._seen_at.items() if now - at < share * self._quiet_period_s)
 
     def silent(self, servers: Iterable[str], now: float) -> list[str]:
         """Return the servers that have not reported within the quiet period."""
         return sorted(name for name in servers if now - self._reported_at.get(name, -math.inf) > self._quiet_period_s)
 
-    def no_lagging_nodes(self, servers: Iterable[str], now: float) -> bool:
-        """Whether all of these servers have reported no lagging node for the whole quiet period."""
-        return all(now - self._clean_since.get(server, now) >= self._quiet_period_s for server in servers)
+    def no_lagging_nodes(self, servers: Iterable[str], now: float, share: float = 1.0) -> bool:
+        """Whether all of these servers have reported no lagging node for the quiet period, or a share of it."""
+        return all(now - self._clean_since.get(server, now) >= share * self._quiet_period_s for server in servers)
 
 
 class AgentReports:
@@ -68,9 +68,9 @@ class AgentReports:
         if heartbeat.trust != self.trust():
             self._without_trust.add(node)
 
-    def all_have_trust(self, servers: Iterable[str], now: float) -> bool:
+    def all_have_trust(self, servers: Iterable[str], now: float, share: float = 1.0) -> bool:
         """Whether every live node trusts exactly the current node CAs."""
-        return self._trust == self.trust() and self.without_trust.no_lagging_nodes(servers, now)
+        return self._trust == self.trust() and self.without_trust.no_lagging_nodes(servers, now, share)
 
     def next_report(self, now: float) -> AgentsReport | None:
         """Return this server's next report to the leader, if one is due."""

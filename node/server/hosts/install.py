@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,7 @@ from node.backend.protocol.operator_rpcs import (
     GetRotationStatus,
     ReplaceLeakedNodeCa,
     RotateNodeCa,
+    RotationStatus,
     SignAgentHttps,
     SignHttps,
 )
@@ -69,12 +71,28 @@ def install(core: ServerCore, connections: Connections, on_renewed: Callable[[],
     reports = AgentReports(QUIET_TTLS * max(core.config.liveness.node_ttl_s, REPORT_INTERVAL_S), certificates.trust)
     renewal = _add_own_renewal(core, certificates, on_renewed)
     clock = HostClock(core.node.name)
+    core.handlers.add(GetRotationStatus, partial(_rotation_status, core, certificates, reports))
     core.handlers.add(Expel, expulsion.expel)
     core.lifecycle.add_job(ServerJob.CERTIFICATE_RECORDS, expired.record_uses)
     core.lifecycle.add_job(ServerJob.EXPULSION, expulsion.close_banned)
     core.lifecycle.add_job(ServerJob.SERVER_CLOCKS, partial(core.consensus.clocks.run, clock))
     _add_down_reports(core)
     return Hosts(certificates, expired, expulsion, reports, renewal, NodeWarnings(renewal, clock))
+
+
+async def _rotation_status(
+    core: ServerCore, certificates: NodeCertificates, reports: AgentReports, request: GetRotationStatus
+) -> RotationStatus:
+    """After the last step, add the nodes that still trust an old CA. Every live node reports within one TTL."""
+    status = await certificates.status(request)
+    if status["Step"]:
+        return {**status, "IsSettled": False}
+    servers = [member.id for member in core.replica.members()]
+    now = asyncio.get_running_loop().time()
+    share = 1 / QUIET_TTLS
+    lagging = reports.without_trust
+    unconfirmed = list(dict.fromkeys((*lagging.names(now, share), *lagging.silent(servers, now))))
+    return {**status, "Unconfirmed": unconfirmed, "IsSettled": reports.all_have_trust(servers, now, share)}
 
 
 def _add_certificates(core: ServerCore, connections: Connections) -> NodeCertificates:
@@ -109,7 +127,6 @@ def _add_certificates(core: ServerCore, connections: Connections) -> NodeCertifi
     core.handlers.add(SignHttps, https.sign)
     core.handlers.add(SignAgentHttps, https.sign_for_agent)
     core.handlers.add(RotateNodeCa, certificates.rotate)
-    core.handlers.add(GetRotationStatus, certificates.status)
     core.handlers.add(ReplaceLeakedNodeCa, certificates.rotate)
     core.handlers.on_restored = certificates.repeat_rotation
     return certificates

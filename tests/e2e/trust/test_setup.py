@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import operator
 import re
 import socketserver
 from collections.abc import Iterator
@@ -22,14 +21,12 @@ from node.host.host_socket import socket_address
 from tests.support.apps.threads import serving
 from tests.support.diagnosis.advice import commands_in
 from tests.support.nodes.agent_process import AgentProcess
-from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
+from tests.support.nodes.set_up_hosts import SetUpHost, follow, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, call, echoes, is_allowed, is_listening, resolves
 from tests.support.ports import free_ports
 from tests.support.promises import wait_until
 
 pytestmark = pytest.mark.slow
-
-SECURITY = Path(__file__).resolve().parents[3] / "docs" / "concepts" / "security.md"
 
 
 @dataclass
@@ -312,12 +309,6 @@ def test_an_instance_is_revoked_on_one_node(mesh: SetUpHosts) -> None:
     wait_until(partial(is_allowed, mesh.ports[1]))
 
 
-def follow(host: SetUpHost, title: str) -> str:
-    """Run the commands in a section of the security model page."""
-    section = SECURITY.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
-    return host.shell(section.split("```sh\n")[1].split("```")[0])
-
-
 def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: SetUpHosts) -> None:
     server, expelled = mesh.server, mesh.webs[1]
     with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
@@ -394,26 +385,10 @@ def test_a_leaked_management_token_is_replaced(mesh: SetUpHosts) -> None:
             host.api(old).put("/v1/kv/key", b"value")
 
 
-def test_leaked_keys_are_replaced(mesh: SetUpHosts) -> None:
-    server = mesh.server
-
-    def secrets() -> list[object]:
-        files = [(server.directory / name).read_bytes() for name in ("tls/ca-key.pem", "tokens/management")]
-        return [*files, server.api().get("/v1/connect/ca/roots").json()["ActiveRootID"]]
-
-    old, old_key = secrets(), (server.directory / "tls/cluster.key").read_bytes()
-    server.shell("lictor join-token create -services api >leaked.token")
-    follow(server, "A server, the cluster key or the recovery file has leaked")
-    assert "was revoked" in mesh.spare.join(server.home / "leaked.token", status=1)
-    assert old_key not in (server.directory / "tls/cluster.key").read_bytes()
-    wait_until(lambda: all(map(operator.ne, secrets(), old, strict=False)))
-    server.shell("lictor snapshot inspect -recovery-file new-recovery.key new-backup.snap")
-    server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")
-
-
 def test_removing_a_host_warns_of_its_tokens_until_it_is_expelled(mesh: SetUpHosts) -> None:
     server, web = mesh.server, mesh.webs[0]
+    server.shell("lictor snapshot save before-expulsion.snap")
     web.stop()
     assert "lictor expel web-1" in server.shell("lictor force-leave web-1")
-    server.shell("lictor expel web-1; lictor snapshot restore -recovery-file new-recovery.key new-backup.snap")
+    server.shell("lictor expel web-1; lictor snapshot restore before-expulsion.snap")
     assert "web-1" not in server.shell("lictor members; lictor acl token list")

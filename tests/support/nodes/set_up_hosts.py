@@ -14,6 +14,8 @@ from node.host.installation import LICTOR
 from node.host.units import Background, Unit
 from tests.support.ports import free_ports
 
+SECURITY = Path(__file__).resolve().parents[3] / "docs" / "concepts" / "security.md"
+
 
 class SetUpHost:
     """One host. Commands run in its home directory, and use its data directory."""
@@ -71,3 +73,9 @@ def set_up_hosts(directory: Path, *names: str) -> Iterator[list[SetUpHost]]:
     finally:
         for host in reversed(hosts):
             host.stop()
+
+
+def follow(host: SetUpHost, title: str, block: int = 0) -> str:
+    """Run a block of commands in a section of the security model page."""
+    section = SECURITY.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return host.shell(section.split("```sh\n")[1 + block].split("```")[0])
