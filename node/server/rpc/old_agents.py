@@ -39,13 +39,15 @@ class OldAgents:
         row = self._row(node)
         if row is None or not last_ran_old_release(row):
             return False
-        if node not in self._logged:
-            self._logged.add(node)
-            log.warning("server: rejected an agent: %s", too_old(node))
+        self._log_once(node)
         return True
 
     def record_refused_subscription(self, node: str) -> None:
-        """Correct the version of an agent that was downgraded. Without its subscriptions, it writes nothing."""
+        """Correct the version of an agent that was downgraded. Without its subscriptions, it writes nothing.
+
+        So a new agent never reaches the catalog, and only the log names it.
+        """
+        self._log_once(node)
         row = self._row(node)
         if row is not None and not last_ran_old_release(row) and node not in self._correcting:
             self._correcting.add(node)
@@ -59,6 +61,11 @@ class OldAgents:
             log.debug("server: cannot record that %s is too old: %s", row.node, error)
         finally:
             self._correcting.discard(row.node)
+
+    def _log_once(self, node: str) -> None:
+        if node not in self._logged:
+            self._logged.add(node)
+            log.warning("server: rejected an agent: %s", too_old(node))
 
     def _row(self, node: str) -> Node | None:
         return self._backend.replica.machine.store.nodes.rows.get(node)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from node.agent.servers import server_link
 from node.backend.protocol.old_releases import too_old
 from node.backend.protocol.wire import SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Unreachable
@@ -70,6 +72,18 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
         await eventually(lambda: "0.13 or older" in server.core.store().checks.rows["client-1", SERF_HEALTH].output)
 
 
+async def test_an_old_agent_that_is_not_in_the_catalog_is_named_in_the_log(
+    tmp_path: Path, clusters: list[Cluster], caplog: pytest.LogCaptureFixture
+) -> None:
+    running = Cluster(make_config(tmp_path, 1, 1))
+    clusters.append(running)
+    server = await running.start_server("server-1")
+    with agents() as old:
+        old["client-1"] = Agent(released(V0_13), running.config.path, "client-1")
+        await eventually(lambda: too_old("client-1") in caplog.text)
+        assert PASSING not in statuses(server, "client-1")
+
+
 def is_stored(running: Cluster, text: str) -> bool:
     """Whether the first server's journal contains a text."""
     journal = running.config.node("server-1").data_dir / "raft" / "journal"
@@ -110,9 +124,13 @@ async def test_an_old_server_gets_no_write_from_an_agent(tmp_path: Path, cluster
 
 
 async def test_an_agent_works_with_servers_of_0_14_that_are_not_finalized(
-    tmp_path: Path, clusters: list[Cluster]
+    tmp_path: Path, clusters: list[Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    running = Cluster(make_config(tmp_path, 1, 1))
+    questions = Mock(wraps=server_link.RaiseFeatureLevel)
+    heartbeats = Mock(wraps=server_link.Heartbeat)
+    monkeypatch.setattr(server_link, "RaiseFeatureLevel", questions)
+    monkeypatch.setattr(server_link, "Heartbeat", heartbeats)
+    running = Cluster(make_config(tmp_path, 1, 1, '[liveness]\nheartbeat = "200ms"\n'))
     clusters.append(running)
     with agents() as old:
         old["server-1"] = Agent(released(V0_13), running.config.path, "server-1")
@@ -123,3 +141,6 @@ async def test_an_agent_works_with_servers_of_0_14_that_are_not_finalized(
         applied = await client.backend.apply(c.KVSet("accepted"), timeout_s=PATIENCE_S)
         assert applied.refusal is None
         assert await eventually(lambda: client.link.level) == V0_13.level
+        sent = heartbeats.call_count
+        await eventually(lambda: heartbeats.call_count > sent + 10)
+        assert questions.call_count == 1
