@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.commands.intentions.prediction import simulation_of
+from cli.errors import CliError
 from cli.terminal.progress import Progress
 from node.api.client.response import Response
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import INTENTION
 from node.observability.traffic.wildcard_calls import has_wildcards
+from node.version import PREVIOUS_RELEASE
 from proxy.http_client.agent_messages import Headers
 from raftstate.model.rows.intention import WILDCARD, split_peer_reference
 from raftstate.model.values.identity import Identity
@@ -36,10 +38,10 @@ _Pair = tuple[str, str]
 def simulate_plan(
     api: Api, changes: Sequence[Change], period_s: float, fields: Mapping[str, Any], progress: Progress | None = None
 ) -> Response[list[Effect]]:
-    """Return the prediction for the changes of intentions. ``fields``: the rest of the request. Raises ApiError."""
+    """Return the prediction for the changes of intentions. ``fields``: the rest of the request. Raises CliError."""
     changes = [change for change in changes if change.row.kind == INTENTION]
     if _size_of(changes) <= PART_BYTES_MAX:
-        return api.mesh.simulate({**simulation_of(changes, period_s), **fields})
+        return _simulate(api, {**simulation_of(changes, period_s), **fields})
     defaults = {(entry["Kind"], entry["Name"]): entry for entry in api.config.entries("service-defaults").rows()}
     changes_entries = bool(fields.get("ConfigEntries") or fields.get("DeleteConfigEntries"))
     split = PlanParts(changes, by_caller=changes_entries or has_wildcards(defaults))
@@ -52,15 +54,22 @@ def simulate_plan(
         request = simulation_of(split.changes_of(part), period_s)
         if ENTRIES_JUDGED_HEADER.lower() in headers:  # an agent of release 0.14.0 rejects this field
             request["Destinations"] = split.destinations_of(part)
-        response = api.mesh.simulate({**request, **fields})
+        response = _simulate(api, {**request, **fields})
         rows = (row for row in response.json() if split.is_decided_by(part, row["Source"], row["Destination"]))
         effects.update((json.dumps(row), row) for row in rows)
         headers.update(response.headers)
-        if (known_since := response.headers.get(CALLS_SINCE_HEADER, ALL_CALLS)) != ALL_CALLS:
+        if (known_since := response.headers[CALLS_SINCE_HEADER]) != ALL_CALLS:
             lost_until = max(lost_until, known_since)
     if lost_until:
         headers[CALLS_SINCE_HEADER.lower()] = lost_until
     return Response(200, Headers(headers.items()), f"[{','.join(effects)}]".encode())
+
+
+def _simulate(api: Api, request: dict[str, Any]) -> Response[list[Effect]]:
+    response = api.mesh.simulate(request)
+    if CALLS_SINCE_HEADER not in response.headers:
+        raise CliError(f"the agent runs Lictor before {PREVIOUS_RELEASE}, and omits what it cannot judge: upgrade it")
+    return response
 
 
 def _size_of(changes: Iterable[Change]) -> int:

@@ -17,7 +17,6 @@ REMEMBERED_S = 7 * 24 * 3600.0
 REPORTS_S = 4.5
 """How long a call takes to reach the servers. Sidecars and agents each report every 2 s while traffic is watched."""
 READS_MAX = 6
-OLDER_AGENT = "the agent runs an older release, which does not report what it cannot judge: upgrade it"
 SINCE = Flag("since", "only calls within this period (default: all of the last 7 days)", "TIME", duration)
 
 

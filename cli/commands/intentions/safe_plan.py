@@ -13,7 +13,6 @@ import msgspec
 from cli.api.client import Api
 from cli.commands.apply.entry_jwt import entry_jwts
 from cli.commands.intentions.plan_parts import simulate_plan
-from cli.commands.intentions.prediction import OLDER_AGENT
 from cli.commands.intentions.routes import Literals
 from cli.terminal.progress import Progress
 from node.api.desired_state.plan import Change, plan
@@ -21,7 +20,6 @@ from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_
 from node.observability.traffic.learn import learned_intentions, left_out, literals, unused_permissions
 from node.observability.traffic.route_templates import Routes
 from raftstate.model.rows.intention import WILDCARD, Intention, as_written
-from raftstate.model.values.predictions import CALLS_SINCE_HEADER
 from raftstate.state.intention_tables import intention_key
 
 
@@ -53,9 +51,6 @@ class SafePlan:
 
     def rows(self, *, prune: bool) -> list[Row]:
         """Return the intentions. ``prune``: whether the others will be deleted."""
-        if self._is_older_agent:
-            self.kept = {WILDCARD: OLDER_AGENT}
-            return self._learned()
         frozen = set(self.skipped)  # not even an allow is added for these, because it would inherit a JWT
         while True:
             rows = [row for row in self._learned() if not _is_for(frozen, row)]
@@ -74,7 +69,7 @@ class SafePlan:
         stored = {row.id: row for row in self.stored if _keeps_permissions(row, staying.get(row.name, {}))}
         candidates = (item for item in self._current if item.id in stored)
         unused = [(stored[row.id], at) for row, at in unused_permissions(self._seen, candidates, self.since)]
-        if not unused or self._is_older_agent or self._seen.get("Unchecked"):
+        if not unused or self._seen.get("Unchecked"):
             return
         doubts = self._doubts([Change(row, _without(row, staying[row.name], at)) for row, at in unused])
         for row, positions in unused:
@@ -107,10 +102,6 @@ class SafePlan:
 
     def _learned(self) -> list[Row]:
         return [intention_from_api(msgspec.to_builtins(item)) for item in self._intentions()]
-
-    @cached_property
-    def _is_older_agent(self) -> bool:
-        return CALLS_SINCE_HEADER not in self._api.mesh.simulate({}).headers
 
     @cached_property
     def _entry_jwts(self) -> dict[str, Any]:

@@ -8,13 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from cli.api.client import API_FLAGS, Api
 from cli.api.starred_denials import refuse_in_plan
 from cli.commands.intentions.acceptances import Acceptance, read_acceptances
-from cli.commands.intentions.prediction import (
-    OLDER_AGENT,
-    REMEMBERED_S,
-    SINCE,
-    await_reports,
-    period_of,
-)
+from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_reports, period_of
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
@@ -71,15 +65,13 @@ def simulate(args: Args) -> int:
     effects = response.json()
     if ENTRIES_JUDGED_HEADER not in response.headers:
         effects += map(_unjudged_by_older_agent, of_entries)
-    known_since = response.headers.get(CALLS_SINCE_HEADER)
+    known_since = response.headers[CALLS_SINCE_HEADER]
     if response.is_filtered:
         note(
             "Warning: the result may be incomplete: calls from or to services that the token cannot read are "
             "omitted, and the change may block them. Use a token that can read all services and nodes."
         )
-    if known_since is None:
-        note(f"Warning: {OLDER_AGENT}.")
-    elif known_since != ALL_CALLS:
+    if known_since != ALL_CALLS:
         note(f"Note: calls before {known_since} are lost, and are not included.")
     if ignored:
         note(f"Note: these parts of the files are not judged: {'; '.join(ignored)}.")
@@ -95,8 +87,7 @@ def simulate(args: Args) -> int:
     else:
         echo("No observed call would be blocked or newly allowed.")
     open_rows = [row for row in effects if row["Effect"] != "allowed" and row.get("ID") not in accepted]
-    may_block = known_since is None or bool(open_rows)
-    return EXIT_MAY_BLOCK if may_block and args.boolean("detailed-exitcode") else 0
+    return EXIT_MAY_BLOCK if open_rows and args.boolean("detailed-exitcode") else 0
 
 
 def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.api.client import Api
 from cli.errors import Rejected
 from node.api.client.subject import Read
 from raftstate.model.rows.new_defaults import NewDefault, undecided
-
-if TYPE_CHECKING:
-    pass
-
 
 _UNKNOWN_TO_RELEASE = (400, 404, 405, 501)
 """The statuses for a kind or an endpoint that the previous release does not have."""

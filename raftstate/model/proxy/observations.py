@@ -100,7 +100,7 @@ class FailureStreak(Wire, frozen=True):
     port: str | UnsetType = UNSET
     """The named port, if known; a caller omits the default."""
     is_unusual: bool | UnsetType = UNSET
-    """Whether the failures follow too many successes to be chance. Sent like ``port``."""
+    """Whether the failures follow too many successes to be chance."""
     refusal_kind: str | UnsetType = UNSET
     """The `raftstate.model.proxy.traffic.RefusalKind` of the last failure, as in ``RefusalCause.kind``."""
     peer_cause: str | UnsetType = UNSET

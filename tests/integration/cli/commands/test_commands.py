@@ -587,10 +587,16 @@ def test_simulate_warns_if_acls_hide_calls(
     capsys: pytest.CaptureFixture[str], headers: dict[str, str], flags: tuple[str, ...]
 ) -> None:
     paths = {"/v1/mesh/traffic": {}, "/v1/connect/intentions": [], "/v1/mesh/simulate": []}
-    with agent(lambda n, path: answers(paths, headers if "simulate" in path else {})(n, path)) as fake:
+    sent = headers | {"X-Lictor-Calls-Since": "all"}
+    with agent(lambda n, path: answers(paths, sent if "simulate" in path else {})(n, path)) as fake:
         assert run(fake, "intentions", "simulate", "-default", "deny", *flags) == 0
-        is_older_agent = run(fake, "intentions", "simulate", "-default", "deny", "-detailed-exitcode", *flags) == 2
-        assert is_older_agent, "it does not say since when it knows the calls"
     out, err = capsys.readouterr()
     assert ("the result may be incomplete" in err) == bool(headers)
     assert ("No observed call" in out) == (not headers and not flags)
+
+
+def test_simulate_refuses_an_agent_that_is_too_old(capsys: pytest.CaptureFixture[str]) -> None:
+    with agent(answers({"/v1/mesh/traffic": {}, "/v1/connect/intentions": [], "/v1/mesh/simulate": []}, {})) as fake:
+        assert run(fake, "intentions", "simulate", "-default", "deny") == 1
+    out, err = capsys.readouterr()
+    assert (out, "Lictor before 0.14.0" in err) == ("", True)
