@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
@@ -100,6 +101,7 @@ def learn(args: Args) -> None:
     elif not applies:
         _print_learned(rows, learned.stored, seen)
         _print_external(egress.rows)
+        sys.stdout.flush()  # so that a log has the notes after the tables
     if period_s > REMEMBERED_S:
         note("Note: calls are remembered for only 7 days.")
     for text in notes:
@@ -206,7 +208,6 @@ def _evidence_notes(observed: MeshSeen, learned: SafePlan) -> Iterator[str]:
 
 def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, pruned: bool) -> Iterator[str]:
     """Yield where the intentions allow less or more than was observed."""
-    from node.observability.traffic.learn import last_unknown_request
     from node.observability.traffic.merge import time_text
 
     fields = {row.name: row.fields for row in rows}
@@ -216,14 +217,44 @@ def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, prune
         yield f"denied calls are excluded: {name_list(denied)}."
     for name, reason in learned.left_out():
         yield f"some requests of {name} are left out: {reason}."
-    whole = (name for name in pairs if fields.get(name, {}).get("Action") == "allow")
-    if unknown := {name: last for name in whole if (last := last_unknown_request(pairs[name], learned.since))}:
-        yield (
-            f"all requests are allowed for {name_list(list(unknown))}, because some up to {max(unknown.values())} "
-            "were not recorded, or no permission can name them. To learn only from later calls, use -since."
-        )
+    yield from _whole_service_notes(observed, learned, rows)
     too_broad = [row.name for row in learned.stored if row.name not in fields]
     if too_broad and not pruned and not observed.get("Unchecked"):
         yield f"these intentions allow more than was observed: {name_list(too_broad)}. -apply -prune deletes them."
     for row, permissions in learned.unused_permissions(rows):
         yield f"no call has used these permissions of {row.name}: {'; '.join(map(_requests_of, permissions))}."
+
+
+def _whole_service_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row]) -> Iterator[str]:
+    """Yield the pairs that are allowed every request, although their destination records paths."""
+    from node.observability.traffic.learn import has_named_requests, last_unknown_request
+    from node.observability.traffic.recent_calls import is_recent
+    from raftstate.model.rows.intention import peer_reference
+    from raftstate.model.values.identity import Identity
+    from raftstate.state.intentions import PERMISSIONS_MAX
+
+    whole = {row.name for row in rows if row.fields.get("Action") == "allow" and not row.fields.get("Ports")}
+    explained = {*learned.kept, *learned.skipped, *observed["Uncounted"]}
+    unknown: dict[str, str] = {}
+    too_many: dict[str, None] = {}
+    for pair in observed["Pairs"]:
+        caller = Identity.named(pair["Source"])
+        service = pair["Destination"]
+        name = f"{peer_reference(caller.peer, caller.service)} => {service}"
+        if name not in whole or not is_recent(pair, learned.since):
+            continue
+        if last := last_unknown_request(pair, learned.since, is_recording=learned.is_recording(service)):
+            unknown[name] = max(last, unknown.get(name, ""))
+        elif explained.isdisjoint((service, "*")) and has_named_requests(pair, learned.since):
+            too_many[name] = None
+    if unknown:
+        yield (
+            f"all requests are allowed for {name_list(list(unknown))}, because some up to {max(unknown.values())} "
+            "were not recorded, did not fit into the record, or no permission can name them. To learn only from "
+            "later calls, use -since."
+        )
+    if names := [name for name in too_many if name not in unknown]:
+        yield (
+            f"all requests are allowed for {name_list(names)}, because their paths need more than {PERMISSIONS_MAX} "
+            "permissions. To need fewer, give the routes with -route or -openapi."
+        )

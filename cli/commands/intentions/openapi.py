@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
@@ -38,6 +39,10 @@ class _HasServers(msgspec.Struct):
     servers: list[_Server] | None = None
 
 
+class _HasParameters(msgspec.Struct):
+    parameters: list[Any] = []
+
+
 class _Document(_HasServers, rename="camel", kw_only=True):
     paths: dict[str, Any]
     base_path: str | None = None
@@ -66,36 +71,50 @@ def _routes(document: Mapping[str, Any]) -> Iterator[Route]:
     for path, item in top.paths.items():
         try:
             if not path.startswith("x-"):
-                yield from _routes_of(path, _resolved(document, item), bases)
+                yield from _routes_of(document, path, _resolved(document, item), bases)
         except ValueError as error:
             raise ValueError(f"the path {path[:200]!r}: {error}") from None
 
 
-def _routes_of(path: str, item: Mapping[str, Any], bases: list[str]) -> Iterator[Route]:
+def _routes_of(document: Mapping[str, Any], path: str, item: Mapping[str, Any], bases: list[str]) -> Iterator[Route]:
     bases = _bases(msgspec.convert(item, _HasServers)) or bases
     template = re.split("[?#]", path)[0]  # some files tell the operations of one path apart in this way
     if not template.startswith("/"):
         raise ValueError("it must begin with /")
     for field, operation in item.items():
         if field.upper() in METHODS:
+            integers = _integers(document, item, operation)
             for base in _bases(msgspec.convert(operation or {}, _HasServers)) or bases:
                 prefix = f"/{base.strip('/')}".rstrip("/")
-                yield _route_below(prefix, template, field.upper())
+                yield _route_below(prefix, template, field.upper(), integers)
                 if prefix and template == "/":
-                    yield _route_below(prefix, "", field.upper())
+                    yield _route_below(prefix, "", field.upper(), integers)
         elif field not in _OTHER_FIELDS and not field.startswith("x-"):
             raise ValueError(f"{field[:40]!r} is not a method")
 
 
-def _route_below(base: str, template: str, method: str) -> Route:
+def _integers(document: Mapping[str, Any], *owners: Any) -> set[str]:
+    """Return the variables of a path that are declared as integers. A later owner overrides an earlier one."""
+    types = {}
+    for owner in owners:
+        with suppress(ValueError):  # types only narrow some denials, so a file needs none that can be read
+            for value in msgspec.convert(owner or {}, _HasParameters).parameters:
+                parameter = _resolved(document, value)
+                if parameter.get("in") == "path":
+                    schema = _resolved(document, parameter.get("schema", parameter))
+                    types[str(parameter.get("name"))] = schema.get("type")
+    return {name for name, kind in types.items() if kind == "integer"}
+
+
+def _route_below(base: str, template: str, method: str, integers: set[str]) -> Route:
     try:
-        return route_of(base + template, [method])
+        return route_of(base + template, [method], integers)
     except ValueError as error:
         raise ValueError(f"with the base path {base[:200]!r}, {error}" if base else str(error)) from None
 
 
 def _resolved(document: Mapping[str, Any], value: Any) -> dict[str, Any]:
-    """Return the fields of a path, including those that it refers to."""
+    """Return the fields of an object, including those that it refers to."""
     fields = msgspec.convert(value or {}, dict[str, Any]).copy()
     for _ in range(REFERENCES_MAX):
         if (reference := fields.pop("$ref", None)) is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
 from cli.commands.intentions.openapi import read_routes
@@ -53,11 +53,11 @@ class GivenRoutes:
         return {service for service in suspected if name_key(service) not in self.by_service}
 
     def notes(self, pairs: Sequence[Mapping[str, Any]], since: float) -> Iterator[str]:
-        """Yield the routes that match no call, and the calls that no route covers."""
+        """Yield the routes that match no call or that the record hides, and the calls that no route covers."""
         for service, routes in self.by_service.items():
-            own = (pair for pair in pairs if name_key(pair["Destination"]) == service)
-            requests = {(item["Method"], path_of(item)) for pair in own for item in recent_requests(pair, since)}
-            found = {item: routes.of_request(*item) for item in requests if item[1]}
+            own = (recent_requests(pair, since) for pair in pairs if name_key(pair["Destination"]) == service)
+            by_caller = [{(item["Method"], path_of(item)) for item in items if path_of(item)} for items in own]
+            found = {item: routes.of_request(*item) for requests in by_caller for item in requests}
             used = {route.regex for route in found.values() if route is not None}
             if not found:
                 yield f"no paths are recorded for a service named {service}, so its templates are not used."
@@ -69,12 +69,25 @@ class GivenRoutes:
                 yield f"no call to {service} has used {name_list(unused)}."
             if uncovered := sorted((path, method) for (method, path), route in found.items() if route is None):
                 yield from _lines(f"no template covers these calls to {service}:", uncovered)
+            if hidden := sorted({item for requests in by_caller for item in _hidden_routes(routes, requests)}):
+                heading = (
+                    f"these routes of {service} may be unused, but are not denied, because a pattern includes them:"
+                )
+                yield from _lines(heading, hidden)
+
+
+def _hidden_routes(routes: Routes, requests: Set[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    """Yield each template and method of which the record cannot tell whether a caller has used it."""
+    used = {(method, routes.of_request(method, path)) for method, path in requests}
+    for method, path in requests:
+        hidden = routes.hidden_by(method, path) if is_pattern(path) else ()
+        yield from ((route.template, method) for route in hidden if (method, route) not in used)
 
 
 def _lines(heading: str, requests: Sequence[tuple[str, str]]) -> Iterator[str]:
     lines = [f"{method} {path}" for path, method in requests[:UNCOVERED_SHOWN_MAX]]
     if len(requests) > UNCOVERED_SHOWN_MAX:
-        lines.append(f"and {len(requests) - UNCOVERED_SHOWN_MAX} more, which -format hcl shows")
+        lines.append(f"and {len(requests) - UNCOVERED_SHOWN_MAX} more")
     yield "\n  ".join((heading, *lines))
 
 

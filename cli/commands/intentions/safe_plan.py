@@ -17,9 +17,10 @@ from cli.commands.intentions.routes import Literals
 from cli.terminal.progress import Progress
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
+from node.observability.traffic.decisions import Entries, Rules
 from node.observability.traffic.learn import learned_intentions, left_out, literals, unused_permissions
 from node.observability.traffic.route_templates import Routes
-from raftstate.model.rows.intention import WILDCARD, Intention, as_written
+from raftstate.model.rows.intention import ENFORCE, WILDCARD, Intention, as_written
 from raftstate.state.intention_tables import intention_key
 
 
@@ -91,6 +92,15 @@ class SafePlan:
     def keeps(self, service: str) -> bool:
         """Whether a service's intentions are `kept`, although it is not `skipped`."""
         return service not in self.skipped and (service in self.kept or WILDCARD in self.kept)
+
+    def is_recording(self, service: str) -> bool:
+        """Whether a service's sidecars record methods and paths."""
+        return Rules((), False, self._defaults).mode_of(service) != ENFORCE
+
+    @cached_property
+    def _defaults(self) -> Entries:
+        kinds = ("proxy-defaults", "service-defaults")
+        return {(kind, entry["Name"]): entry for kind in kinds for entry in self._api.config.entries(kind).rows()}
 
     def _intentions(self) -> list[Intention]:
         doubtful = frozenset((*self.kept, *self.skipped))

@@ -17,6 +17,7 @@ from node.observability.traffic.route_permissions import RoutePermissions
 from node.observability.traffic.route_templates import Routes
 from proxy.authz import Decision, check_permission
 from raftstate.entries.http_validation import METHODS
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.request_table import summarize_requests
 from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.rows.intention import (
@@ -232,12 +233,20 @@ def _is_valid_path(path: str) -> bool:
     return not check_permission(Permission(ALLOW, HTTPMatch(path_exact=path)))
 
 
-def last_unknown_request(pair: Mapping[str, Any], since: float) -> str:
-    """Return when a pair whose paths are recorded last made a request that no permission can name; empty if never."""
+def last_unknown_request(pair: Mapping[str, Any], since: float, *, is_recording: bool) -> str:
+    """Return when a pair whose paths are recorded last made a request that no permission can name; empty if never.
+
+    ``is_recording``: whether its destination records paths now. A full record may have dropped all of them.
+    """
     requests = recent_requests(pair, since)
-    if not any(map(_can_be_allowed, requests)):
+    if not has_named_requests(pair, since) and not (is_recording and pair.get("Protocol") in HTTP_PROTOCOLS):
         return ""
     return max((str(request["LastSeen"]) for request in requests if not _can_be_allowed(request)), default="")
+
+
+def has_named_requests(pair: Mapping[str, Any], since: float) -> bool:
+    """Whether a permission can name some request of a pair."""
+    return any(map(_can_be_allowed, recent_requests(pair, since)))
 
 
 def left_out(seen: Mapping[str, Any], rows: Iterable[Intention], since: float) -> Iterator[tuple[str, str]]:

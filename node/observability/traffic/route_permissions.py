@@ -83,15 +83,17 @@ class RoutePermissions:
         for route in reversed(self._routes.all):
             if (method, route) in self._used:
                 allowed[route] = max(_levels_around(route, denied), default=-1) + 1
-            elif route.takes(method) and (method, route.regex) not in listed:
+            elif route.takes(method) and listed.isdisjoint(((method, route.regex), (method, route.typed_regex))):
                 wider = _levels_around(route, allowed)
-                if wider and not self._may_be_used(method, route):
-                    denied[route] = max(wider) + 1
+                for part in (route, route.typed) if wider else ():
+                    if not self._may_be_used(method, route, part.match):
+                        denied[part] = max(wider) + 1
+                        break
         return allowed | denied
 
-    def _may_be_used(self, method: str, route: Route) -> bool:
-        """Whether the route's denial might hit a recorded request, because a pattern hides which paths it has had."""
-        denial = (Clause(False, route.match),)
+    def _may_be_used(self, method: str, route: Route, paths: HTTPMatch) -> bool:
+        """Whether denying a route's paths might hit a recorded request, because a pattern hides which it has had."""
+        denial = (Clause(False, paths),)
         return any(
             other == method and (own is None or own > route) and reduced(denial, method, path)
             for (other, path), own in self._requests.items()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import cache
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -17,6 +17,7 @@ from raftstate.model.rows.intention import HTTPMatch
 TEMPLATE_CHARS_MAX = 512
 """No longer path is recorded."""
 _VARIABLE = re.compile(r"(\{[^{}/]+\})")
+_INTEGER = "[+-]?[0-9]+"
 _SPANS = "...}"
 _LITERAL, _PARTLY_VARIABLE, _ONE_SEGMENT, _SEVERAL_SEGMENTS, _END = range(5)
 
@@ -29,6 +30,13 @@ class Route(NamedTuple):
     template: str
     methods: frozenset[str] | None
     """None for all."""
+    typed_regex: str
+    """Like ``regex``, but a variable that is declared as an integer takes only numbers."""
+
+    @property
+    def typed(self) -> Route:
+        """The route for only the values of the declared types. A pattern may hide the route, but not these."""
+        return self._replace(regex=self.typed_regex)
 
     @property
     def match(self) -> HTTPMatch:
@@ -40,8 +48,8 @@ class Route(NamedTuple):
         return self.methods is None or method in self.methods or (method == "HEAD" and "GET" in self.methods)
 
 
-def route_of(template: str, methods: Iterable[str] | None = None) -> Route:
-    """Parse a template. Raises ValueError, which says what is wrong with it."""
+def route_of(template: str, methods: Iterable[str] | None = None, integers: Container[str] = ()) -> Route:
+    """Parse a template, of which some variables are ``integers``. Raises ValueError, which says what is wrong."""
     if not template.startswith("/"):
         raise ValueError("it must begin with /")
     if len(template) > TEMPLATE_CHARS_MAX:
@@ -55,9 +63,11 @@ def route_of(template: str, methods: Iterable[str] | None = None) -> Route:
         decode_rule_path(sample)
     except InvalidPermission as error:
         raise ValueError(f"it can never match: {str(error).rpartition('can never match: ')[2]}") from None
-    regex = "".join(map(_regex_of, _VARIABLE.split(template)))
+    parts = _VARIABLE.split(template)
+    regex = "".join(map(_regex_of, parts))
+    typed = "".join(_INTEGER if part[:1] == "{" and part[1:-1] in integers else _regex_of(part) for part in parts)
     rank = (*map(_rank_of, template.split("/")), (_END, 0))
-    return Route(rank, regex, template, None if methods is None else frozenset(methods))
+    return Route(rank, regex, template, None if methods is None else frozenset(methods), typed)
 
 
 def _regex_of(part: str) -> str:
@@ -85,7 +95,8 @@ class Routes:
             if _VARIABLE.sub("{}", route.template) not in replaced:
                 same = by_regex.get(route.regex, route)
                 by_regex[route.regex] = same._replace(
-                    methods=frozenset(same.methods or ()).union(route.methods or ())
+                    methods=frozenset(same.methods or ()).union(route.methods or ()),
+                    typed_regex=route.typed_regex if route.typed_regex == same.typed_regex else route.regex,
                 )
         self.all = sorted(by_regex.values())
         self._rule = cache(self._rule_for)
@@ -98,6 +109,13 @@ class Routes:
     def _of_request(self, method: str, path: str) -> Route | None:
         rest = reduced(self._rule(method), "GET", path)
         return self.all[rest[-1].position] if rest and rest[-1].http == EVERY_REQUEST else None
+
+    def hidden_by(self, method: str, pattern: str) -> list[Route]:
+        """Return the routes before a recorded pattern's own one that some of its paths may have taken."""
+        if self.of_request(method, pattern) is None:
+            return []
+        earlier = (self.all[clause.position] for clause in reduced(self._rule(method), "GET", pattern)[:-1])
+        return [route for route in earlier if reduced((Clause(False, route.typed.match),), method, pattern)]
 
     def of_regex(self, method: str, regex: str) -> Route | None:
         """Like `of_request`, for all paths that a regex matches."""

@@ -61,6 +61,25 @@ paths:
 
 
 @pytest.mark.parametrize(
+    ("parameter", "is_integer"),
+    [
+        ({"name": "id", "in": "path", "type": "integer"}, True),
+        ({"name": "id", "in": "path", "schema": {"type": "integer"}}, True),
+        ({"$ref": "#/components/id"}, True),
+        ({"name": "id", "in": "query", "type": "integer"}, False),
+        ({"name": "id", "in": "path", "schema": {"$ref": "other.yaml"}}, False),
+        ("id", False),
+    ],
+)
+def test_integers(tmp_path: Path, parameter: Any, is_integer: bool) -> None:
+    components = {"id": {"name": "id", "in": "path", "schema": {"type": "integer"}}}
+    paths = {"/a/{id}": {"get": {"parameters": [parameter]}}}
+    (tmp_path / "api").write_text(json.dumps({"openapi": "3.1.0", "paths": paths, "components": components}))
+    (route,) = read_routes(str(tmp_path / "api"))
+    assert (route.regex, route.typed_regex != route.regex) == ("/a/[^/]+", is_integer)
+
+
+@pytest.mark.parametrize(
     ("paths", "message"),
     [
         ({}, "has no operation"),

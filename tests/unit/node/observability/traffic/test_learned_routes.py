@@ -176,3 +176,12 @@ def test_names_are_not_guessed_but_offered(template: str, count: int, offer: str
         routed = learn(seen, given(offer), *row.permissions)
         assert len(routed.permissions) == 1
         assert list(literals(seen, [routed], HOUR_AGO, {"api": given(offer)})) == []
+
+
+def test_a_sibling_that_a_pattern_hides_is_denied_for_its_declared_numbers() -> None:
+    templates = "/pulls/{base}/{head}", "/pulls/{index}/files", "/pulls/{name}/notes"
+    routes = Routes(route_of(template, ["GET"], {"index"}) for template in templates)
+    row = learn(calls("/pulls/main/{any}"), routes)
+    wanted = ["/pulls/main/files", "/pulls/next/fix", "/pulls/7/notes"]
+    assert passing(row, *wanted, "/pulls/7/files", "/pulls/+7/files") == wanted
+    assert [route.template for route in routes.hidden_by("GET", "/pulls/main/{any}")] == [templates[2]]
