@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from node.api.client.results import Effect
 
 PART_BYTES_MAX = 256 * 1024
-"""Half of an agent's default limit. The other half is for what each part repeats."""
+"""A quarter of an agent's default limit. The rest is for what each part repeats."""
 _ALL_SERVICES = ""
 
 _Pair = tuple[str, str]

@@ -63,8 +63,9 @@ def simulate(args: Args) -> int:
     with Progress("Simulating") as progress:
         response = simulate_plan(api, changes, period_s, request, progress)
     effects = response.json()
-    if ENTRIES_JUDGED_HEADER not in response.headers:
-        effects += map(_unjudged_by_older_agent, of_entries)
+    if of_entries and ENTRIES_JUDGED_HEADER not in response.headers:
+        hides_calls = api.mesh.traffic().send().is_filtered
+        effects += (_unjudged_by_older_agent(change, hides_calls=hides_calls) for change in of_entries)
     known_since = response.headers[CALLS_SINCE_HEADER]
     if response.is_filtered:
         note(
@@ -135,14 +136,16 @@ def _entries(args: Args, api: Api, changes: list[Change]) -> dict[str, Any]:
     return {name: rows for name, rows in (("ConfigEntries", written), ("DeleteConfigEntries", deleted)) if rows}
 
 
-def _unjudged_by_older_agent(change: Change) -> Effect:
+def _unjudged_by_older_agent(change: Change, *, hides_calls: bool) -> Effect:
     """Release 0.14.0 passes the fields that it does not judge, and does not say which those are."""
     reason = f"{change.row.kind} {change.row.name} changes, and the agent is too old to judge all fields: upgrade it"
+    if hides_calls:
+        reason += ", or use a token that can read all services and nodes to accept this row"
     sides = [side and side.public_fields() for side in (change.before, change.after)]
     return {
         "Source": "*", "Destination": "*", "Effect": DEPENDS, "Method": "", "Path": "", "Calls": 0, "LastCall": "",
         "Reason": reason, "Datacenter": "", "Unchecked": False, "Audited": False, "Unrecorded": False,
-        "ID": acceptance_id(reason, "*", sides),
+        "ID": "" if hides_calls else acceptance_id(reason, "*", sides),
     }  # fmt: skip
 
 

@@ -79,11 +79,15 @@ class EntryChange:
         }
 
     @property
+    def affects_permissions(self) -> bool:
+        """Whether the permissions of any service may decide differently."""
+        return bool(self.providers) or self.normalizes_paths or self.normalizes_headers
+
+    @property
     def matters(self) -> bool:
         """Whether any call may be affected."""
         defaults = (name for kind, name in self._changed if kind in ("service-defaults", "proxy-defaults"))
-        is_normalized = self.normalizes_paths or self.normalizes_headers
-        if self.plans or self.gateways or self.providers or is_normalized:
+        if self.plans or self.gateways or self.affects_permissions:
             return True
         return any(map(self.protocols, defaults)) or bool(self._lost_links or self._lost_hosts)
 
@@ -210,8 +214,7 @@ class EntryDoubts:
         for old, new in protocols:
             if new == "http" and (old or spoken) in _HTTP2:
                 yield f"its protocol changes from {old or spoken} to http, which cannot carry gRPC: keep the protocol"
-        is_affected = protocols or change.providers or change.normalizes_paths or change.normalizes_headers
-        if not is_affected or self._audits(self._after, source, service):
+        if not (protocols or change.affects_permissions) or self._audits(self._after, source, service):
             return
         for _, side in self._decisions.between(source, service):
             if side.decision.permissions and may_allow(side.rule):

@@ -31,7 +31,10 @@ Passes = Callable[[Any, Any], bool]
 """Whether a field may change from one value to another. An unset value is None."""
 
 _UNTYPED = dict[str, Any] | None
-_PROTOCOL_HEADERS = ("authorization", "content-", "cookie", "grpc-", "sec-websocket-")
+_PROTOCOL_HEADERS = (
+    "accept", "access-control-", "authorization", "content-", "cookie", "grpc-", "location", "sec-websocket-",
+    "set-cookie", "www-authenticate",
+)  # fmt: skip
 """The prefixes of the headers without which a message may be rejected or misread."""
 _UNSET: tuple[object, ...] = (None, {}, [])
 _SHOWN_CHARS_MAX = 40
@@ -89,6 +92,12 @@ def _same_on_the_wire(old: Any, new: Any) -> bool:
 
 def _permissive(old: Any, new: Any) -> bool:
     return bool(new == PERMISSIVE)
+
+
+def _more_exposed(old: Any, new: Any) -> bool:
+    before = dict(old or {})
+    after = dict(new or {})
+    return _more(before.pop("Paths", None), after.pop("Paths", None)) and before.items() <= after.items()
 
 
 def _more_audiences(old: Any, new: Any) -> bool:
@@ -177,7 +186,11 @@ _TELEMETRY = (
     "envoy_listener_tracing_json", "envoy_metric_names", "envoy_stats_config_json", "envoy_stats_flush_interval",
     "envoy_stats_tags", "envoy_statsd_url", "envoy_tracing_json",
 )  # fmt: skip
-_OF_BOTH_DEFAULTS: dict[str, Passes] = {"MutualTLSMode": _permissive, "Expose": _added, "EnvoyExtensions": _fewer}
+_OF_BOTH_DEFAULTS: dict[str, Passes] = {
+    "MutualTLSMode": _permissive,
+    "Expose": _more_exposed,
+    "EnvoyExtensions": _fewer,
+}
 _FORWARDING: dict[str, Passes] = {
     "Filters.Headers": _further_headers,
     "Filters.URLRewrite.Path": judged,

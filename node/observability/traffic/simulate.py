@@ -173,7 +173,7 @@ class Prediction:
 
     def effects(self, pairs: Iterable[Pair]) -> list[Effect]:
         """Return the effects on the observed calls."""
-        return [effect for pair in pairs for effect in self._of_pair(pair)]
+        return [effect for pair in pairs for effect in self.by_request(pair) if effect is not None]
 
     def doubts(self, gaps: Iterable[Gap]) -> list[Effect]:
         """Return a row for each service that may lose calls which are not known; two if only one is acceptable."""
@@ -220,7 +220,8 @@ class Prediction:
             return False
         return self._audits(self._before, source, service) and not self._audits(self._after, source, service)
 
-    def _of_pair(self, pair: Pair) -> Iterator[Effect]:
+    def by_request(self, pair: Pair) -> Iterator[Effect | None]:
+        """Yield the effect on each request of a pair, or None. So a caller can pause between them."""
         source = pair["Source"]
         service = pair["Destination"]
         if not self.affects(source, service):
@@ -247,6 +248,8 @@ class Prediction:
                     subject = subject or self._subject([source], service)
                     row = with_id(row, subject)
                 yield replace(row, audited=is_audited, unrecorded=reason == _UNRECORDED)
+            else:
+                yield None
 
     def _requests(self, pair: Pair) -> list[_Request]:
         return [

@@ -33,7 +33,7 @@ async def dc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[D
 
 def remember(dc: Datacenter, source: str, destination: str, *paths: str) -> None:
     now = time.time()
-    requests = tuple(ObservedRequest("GET", path, now) for path in paths)
+    requests = tuple(ObservedRequest("GET" if path else "", path, now) for path in paths)
     server: Any = dc.nodes["server-1"]._server
     pair = RememberedPair(source, destination, "http", len(paths), now, requests=requests)
     server.mesh.calls.memory.add([pair], now)
@@ -76,6 +76,41 @@ async def test_names_need_routes_or_consent(dc: Datacenter, tmp_path: Path, monk
         "allow /api/v1/organizations/[^/]+/repos",
     ]
     assert "Nothing to do" in await lictor(dc, *words)
+
+
+async def test_what_is_allowed_beyond_the_calls_is_named(dc: Datacenter) -> None:
+    for service in "git", "shop":
+        entry = {"Kind": "service-defaults", "Name": service, "Meta": {"lictor-intentions": "record"}}
+        await dc.put("/v1/config", entry)
+    remember(dc, "edge", "shop", "")
+    remember(dc, "job@dc2", "shop", "/cart", "")
+    remember(dc, "web", "shop", *(f"/{a}/{b}/{c};v=1" for a in NAMES for b in NAMES for c in NAMES))
+    remember(dc, "web", "unrecorded", "")
+    now = time.time()
+    server: Any = dc.nodes["server-1"]._server
+    folded = (ObservedRequest("GET", "", now, "/runners/{any}"),)
+    server.mesh.calls.memory.add([RememberedPair("web", "git", "http", 1, now, requests=folded)], now)
+    output = await lictor(dc, "intentions", "learn", "-route", "git=/runners/{id}", "-route", "git=/runners/token")
+    assert "all requests are allowed for edge => shop, job => shop, because some up to" in output
+    assert "all requests are allowed for web => shop, because their paths need more than 128" in output
+    assert "because a pattern includes them:\n  GET /runners/token\n" in output
+
+
+@pytest.mark.slow
+async def test_one_callers_plan_may_be_larger_than_a_request_when_entries_change(
+    dc: Datacenter, tmp_path: Path
+) -> None:
+    paths = [f"/{'long-' * 90}{first}{second}" for first in "abcd" for second in "abcde"]
+    permissions = [{"Action": "allow", "HTTP": {"PathExact": path}} for path in paths]
+    intentions = [{"Source": "edge", "Destination": f"api-{n}", "Permissions": permissions} for n in range(130)]
+    remember(dc, "edge", "api-7", paths[0], "/other")
+    file = tmp_path / "plan.json"
+    entries = [{"Kind": "service-resolver", "Name": "api-1", "ConnectTimeout": "9s"}]
+    file.write_text(json.dumps({"Intentions": intentions, "ConfigEntries": entries}))
+    assert file.stat().st_size > 1 << 20
+    output = await lictor(dc, "intentions", "simulate", "-detailed-exitcode", str(file), code=2)
+    rows = [line.split()[:5] for line in output.splitlines() if line.startswith(("cut", "depends"))]
+    assert rows == [["cut", "edge", "api-7", "GET", "/other"]]
 
 
 @pytest.mark.slow

@@ -82,7 +82,10 @@ async def test_an_unreachable_datacenter_is_named(fed: Federation, tmp_path: Pat
     await fed.partition("dc1")
     try:
         (row,) = await fed["dc2"].put("/v1/mesh/simulate", DENY)
-        assert (row["Datacenter"], row["Unchecked"]) == ("dc1", True)
+        assert (row["Datacenter"], row["Unchecked"], row["ID"]) == ("dc1", True, "")
+        limit = {"Kind": "request-limits", "Name": "idle", "Limits": [{"RequestsPerSecond": 1}]}
+        (row,) = await fed["dc2"].put("/v1/mesh/simulate", {"ConfigEntries": [limit]})
+        assert (row["Unchecked"], row["ID"]) == (True, "")
         assert "dc1 could not be checked" in await lictor(fed["dc2"], "intentions", "learn", "-apply", code=1)
     finally:
         await fed.heal()
@@ -96,7 +99,7 @@ async def test_a_local_token_sees_no_calls_of_another_datacenter(tmp_path: Path)
         token = await dc2.put("/v1/acl/token", {"Local": True, "Policies": [{"Name": "global-management"}]})
         for datacenter in (dc1, dc2):
             (row,) = await datacenter.put("/v1/mesh/simulate?dc=dc2", DENY, token=token["SecretID"])
-            assert (row["Datacenter"], row["Unchecked"]) == ("dc1", True)
+            assert (row["Datacenter"], row["Unchecked"], row["ID"]) == ("dc1", True, "")
             (row,) = await datacenter.put("/v1/mesh/simulate?dc=dc2", DENY, token=dc1.token)
             assert (row["Datacenter"], row["Effect"]) == ("dc1", "cut")
 

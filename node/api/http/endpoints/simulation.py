@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
+from itertools import groupby
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -17,7 +18,13 @@ from node.api.http.reads.call_evidence import (
     gaps_of,
 )
 from node.api.http.reads.call_viewer import HIDDEN, Viewer
-from node.api.http.reads.entry_effects import ComparedEntries, compare_entries, entry_effects, hidden_entry_effects
+from node.api.http.reads.entry_effects import (
+    ComparedEntries,
+    compare_entries,
+    entry_effects,
+    hidden_entry_effects,
+    hidden_user_effects,
+)
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.reads.wildcard_effects import wildcard_effects, with_hidden_rules
 from node.api.http.requests.context import FILTER, Context, Routes
@@ -53,6 +60,8 @@ from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, EN
 from raftstate.model.wire import Wire, to_json
 
 OUTSIDE = "(outside the mesh)"
+PLAN_BYTES_MAX = 8 << 20
+"""For an operator. Changed entries cannot be sent in parts, and then neither can one caller's intentions."""
 
 routes = Routes("mesh", read=FILTER, write=FILTER)
 
@@ -101,7 +110,8 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     It covers every datacenter that shares the intentions. ``Default`` applies only to the request's datacenter.
     """
-    body = await body_as(ctx, request, SimulateBody, optional=True)
+    bytes_max = PLAN_BYTES_MAX if ctx.may_read("operator", "") else 0
+    body = await body_as(ctx, request, SimulateBody, optional=True, bytes_max=bytes_max)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
     proposal = await _proposal_of(ctx, body)
@@ -185,6 +195,7 @@ async def _predict(
         effects += await wildcard_effects(viewer, wildcards, since, proposal)
     entries = entries or await compare_entries(proposal, ctx.datacenter)
     effects += hidden_entry_effects(origin, entries.change)
+    effects += await hidden_user_effects(origin, entries.change.entries)
     if entries.matters:
         rules = proposal.rules(None, ctx.default_allow, default_allow)
         effects += await entry_effects(viewer, entries, rules, since, ignores_audit=body.ignore_audit)
@@ -217,9 +228,15 @@ async def _predict(
     for pair in pairs:
         key = pair.source, pair.destination
         seen = seen_pair(with_paths.pop(key, pair), is_open=key in open_pairs)  # its paths are freed in this step
-        found |= dict.fromkeys(prediction.effects([seen]))
+        for effect in prediction.by_request(seen):
+            if effect is not None:
+                found[effect] = None
+            await pause()
         await pause()
-    doubts = prediction.doubts(viewer.gaps(known, since, now))
+    doubts: list[Effect] = []
+    for _, gaps in groupby(viewer.gaps(known, since, now), lambda gap: gap.service):
+        doubts += prediction.doubts(gaps)
+        await pause()
     visible = {name: item for name, item in known.services.items() if viewer.sees_service(name)}
     lost = max((item.known_since for item in visible.values()), default=0.0)
     found |= dict.fromkeys((*viewer.anonymized(doubts), *effects))

@@ -14,10 +14,11 @@ from node.api.http.reads.finding_effects import FindingRows, Observed, without_h
 from node.api.http.requests.context import Context
 from node.backend.acl.commands import config_permission
 from node.backend.fairness.scheduler import pause
+from node.backend.selection.gateways import entries_of
 from node.observability.traffic.decisions import Rules
 from node.observability.traffic.entry_changes import EntryChange, EntryDoubts
 from node.observability.traffic.field_changes import all_findings
-from node.observability.traffic.findings import Finding
+from node.observability.traffic.findings import ChangedEntries, Finding
 from node.observability.traffic.gateway_changes import gateways_of
 from node.observability.traffic.merge import seen_pair
 from node.observability.traffic.proposal import Proposal
@@ -27,6 +28,7 @@ from raftstate.acl import READ
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
+from raftstate.entries.references import KINDS_WITH_REFERENCES, REFERENCED_KINDS, EntryKey, references_of_entry
 from raftstate.model.rows.intention import WILDCARD
 from raftstate.model.values.name_case import name_key
 
@@ -72,6 +74,23 @@ def hidden_entry_effects(ctx: Context, change: EntryChange) -> Iterator[Effect]:
             yield Effect(WILDCARD, WILDCARD, DEPENDS, "", "", 0, "", reason)
 
 
+async def hidden_user_effects(ctx: Context, entries: ChangedEntries) -> list[Effect]:
+    """Return a row for each changed certificate or provider that a hidden gateway uses. Raises NodeError."""
+    changed = {key for key in entries.keys if key[0] in REFERENCED_KINDS and entries.differences(key)}
+    if not changed or ctx.reader is None:
+        return []
+    used: set[EntryKey] = set()
+    for key, entry in (await entries_of(ctx.unfiltered)).items():
+        if key not in entries.before and key[0] in KINDS_WITH_REFERENCES:
+            used.update(references_of_entry(key[0], entry))
+    remedy = "use one that can read all services"
+    reasons = (
+        f"the token cannot read a gateway that uses {kind} {name}: {remedy}"
+        for kind, name in sorted(changed & used & entries.before.keys())
+    )
+    return [Effect(WILDCARD, WILDCARD, DEPENDS, "", "", 0, "", reason) for reason in reasons]
+
+
 async def entry_effects(
     viewer: Viewer, compared: ComparedEntries, rules: tuple[Rules, Rules], since: float, *, ignores_audit: bool
 ) -> list[Effect]:
@@ -107,13 +126,14 @@ async def entry_effects(
         if pair.destination not in known.services or not viewer.sees(pair) or not is_recent(seen, since):
             continue
         requests = _requests(seen, since)
-        effects += _of_pair(doubts, seen, pair.protocol, requests, hides_paths=pair.destination in hidden_paths)
+        effects += await _of_pair(doubts, seen, pair.protocol, requests, hides_paths=pair.destination in hidden_paths)
         await rows.add_calls(Observed(pair, [(method, path) for method, path, _ in requests]))
     unknown: dict[tuple[str, bool], Effect] = {}
     for gap in viewer.gaps(known, since, time.time()):
         await pause()
         await rows.add_gap(gap, doubts.may_call)
-        if effect := _of_gap(doubts, gap):
+        is_unknown = gap.hides_rules and change.affects_permissions
+        if effect := gap.effect(None) if is_unknown else _of_gap(doubts, gap):
             unknown.setdefault((gap.service, bool(effect.id)), effect)
     effects += viewer.anonymized(list(unknown.values()))
     return list(dict.fromkeys((*effects, *await rows.effects(viewer, change.entries))))
@@ -127,18 +147,21 @@ def _requests(seen: Pair, since: float) -> list[tuple[str, str, str]]:
     return [(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"]) for row in rows]
 
 
-def _of_pair(
+async def _of_pair(
     doubts: EntryDoubts, seen: Pair, protocol: str, requests: Iterable[tuple[str, str, str]], *, hides_paths: bool
-) -> Iterator[Effect]:
+) -> list[Effect]:
+    effects = []
     names = seen["Source"], seen["Destination"]
     subject = cache(partial(doubts.subject, *names))
     if reason := next(doubts.of_pair(*names, protocol), ""):
-        yield with_id(Effect(*names, DEPENDS, "", "", seen["Calls"], seen["LastCall"], reason), subject())
+        effects.append(with_id(Effect(*names, DEPENDS, "", "", seen["Calls"], seen["LastCall"], reason), subject()))
     for method, path, last_seen in requests:
         found = doubts.of_request(*names, method, path)
         if doubt := max(found, key=lambda item: item.lacks_evidence, default=None):
             effect = Effect(*names, DEPENDS, method, path, seen["Calls"], last_seen, doubt.reason)
-            yield effect if doubt.lacks_evidence or hides_paths else with_id(effect, subject())
+            effects.append(effect if doubt.lacks_evidence or hides_paths else with_id(effect, subject()))
+        await pause()
+    return effects
 
 
 def _of_gap(doubts: EntryDoubts, gap: Gap) -> Effect | None:

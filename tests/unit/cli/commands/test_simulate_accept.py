@@ -13,6 +13,7 @@ import pytest
 from cli.commands.intentions.acceptances import read_acceptances
 from cli.errors import UsageError
 from cli.main import main
+from node.api.http.responses.respond import filtered_by_acls
 from tests.support.api.http_api import Node, serving
 from tests.support.traffic.entry_predictions import Entry, defaults, intentions, normalization, prepare, resolver
 
@@ -95,7 +96,10 @@ async def test_every_changed_entry_is_in_doubt_with_an_older_agent(
     monkeypatch.setattr("node.api.http.endpoints.simulation.ENTRIES_JUDGED_HEADER", "X-Other")
     code, out, _ = await gate.run(longer, defaults("api", "http"))
     assert (code, out.count("too old to judge")) == (2, 1)
-    assert (await gate.run(longer, accept=await gate.all_lines(longer)))[0] == 0
+    lines = await gate.all_lines(longer)
+    assert (await gate.run(longer, accept=lines))[0] == 0
+    monkeypatch.setattr("node.api.http.endpoints.mesh.filtered_by_acls", lambda _: filtered_by_acls(True))
+    assert (await gate.run(longer, accept=lines))[0] == 2, "the token cannot read some calls"
 
 
 async def test_mesh_destinations_only_keeps_the_rest_of_the_mesh_entry(gate: Gate) -> None:

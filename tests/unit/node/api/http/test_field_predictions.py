@@ -105,6 +105,8 @@ FROM_NOTHING: Cases = [
     ([router("/orders/", RequestHeaders={"Set": {"x-team": "a"}}, ResponseHeaders={"Remove": ["server"]})], NONE),
     ([router("/orders/", RequestHeaders={"Remove": ["x-key"]})], API),
     ([router("/orders/", ResponseHeaders={"Set": {"content-encoding": "gzip"}})], API),
+    ([router("/orders/", ResponseHeaders={"Remove": ["Set-Cookie"]})], API),
+    ([router("/orders/", ResponseHeaders={"Set": {"access-control-allow-origin": "a.example"}})], API),
     ([resolver(RequestTimeout="1s")], API),
     ([resolver(LoadBalancer={"Policy": "random"})], NONE),
     ([splitter("open")], NONE),
@@ -128,6 +130,8 @@ FROM_NOTHING: Cases = [
 ]
 SLOW = router("/orders/", RequestTimeout="60s")
 PER_INSTANCE = {"InstanceLevel": {"RequestsPerSecond": 100}}
+METRICS = {"Path": "/metrics", "LocalPathPort": 80, "ListenerPort": 21500}
+READY = {"Path": "/ready", "LocalPathPort": 80, "ListenerPort": 21501}
 STRICT = [
     everyone(Config={"protocol": "http", "local_request_timeout_ms": 1000}),
     defaults("api", "http", LocalRequestTimeoutMs=5000, RateLimits=PER_INSTANCE),
@@ -138,6 +142,7 @@ STRICT = [
     routes(SLOW, router("/", RequestTimeout="1s")),
     limits(100),
     faults(Faults=[{"Status": 500, "Percent": 1}]),
+    defaults("account", "http", Expose={"Paths": [METRICS]}),
     destination("a.example"),
     links("cache"),
 ]
@@ -151,6 +156,8 @@ FROM_STRICT: Cases = [
     ([defaults("shop", "http", LocalRequestTimeoutMs=1000)], NONE),
     ([everyone(Config={"protocol": "http", "local_request_timeout_ms": 500})], ALL - API),
     ([everyone(Config={"protocol": "http"})], NONE),
+    ([defaults("account", "http", Expose={"Paths": [METRICS, READY], "Checks": True})], NONE),
+    ([defaults("account", "http", Expose={"Paths": [READY]})], {"account"}),
     ([upstreams()], NONE),
     ([upstreams(Defaults={"Limits": {"MaxConnections": 10}})], API),
     ([resolver()], NONE),
@@ -293,6 +300,44 @@ async def test_what_a_token_cannot_read_has_no_id(tmp_path: Path) -> None:
         _, text, _ = await ask(node, "PUT", "/v1/mesh/simulate", token, json=body)
     assert "cannot read the stored service-resolver api" in text
     assert text.count('"ID":""') == text.count('"ID":')
+
+
+NARROW_RULES = {
+    "no caller": 'service_prefix "" { policy = "read" }\nservice "web" { policy = "deny" }',
+    "no destination": 'service "web" { policy = "read" }',
+    "neither": "",
+}
+
+
+async def test_calls_that_a_token_cannot_read_fail_the_gate_whatever_is_accepted(tmp_path: Path) -> None:
+    by_gateway = [
+        PROVIDER | {"Name": "staff"},
+        route(rule("/orders/", "api", JWT={"Providers": [{"Name": "staff"}]})),
+    ]
+    changes = [
+        limits(5),
+        splitter("closed"),
+        everyone(Config={"local_request_timeout_ms": 5}),
+        normalization(MergeSlashes=True),
+        PROVIDER | {"Issuer": "other"},
+        PROVIDER | {"Name": "staff", "Issuer": "other"},
+        inline_certificate("site", "b.example"),
+        links(),
+    ]
+    async with guarded(tmp_path) as node:
+        node.http.headers["X-Consul-Token"] = ROOT
+        await prepare(node, *GATEWAY[:2], *by_gateway, destination("a.example"), links("cache"))
+        tokens = {
+            name: await token_with(node.backend, f'mesh = "read"\n{rules}') for name, rules in NARROW_RULES.items()
+        }
+        wrong = [("root", change["Kind"], change["Name"]) for change in changes if not await effects_of(node, change)]
+        for name, token in tokens.items():
+            node.http.headers["X-Consul-Token"] = token
+            for change in changes:
+                if all(row["ID"] for row in await effects_of(node, change)):
+                    wrong.append((name, change["Kind"], change["Name"]))
+            assert not await effects_of(node, PROVIDER | {"Audiences": ["a", "b"]}), "that is harmless"
+    assert not wrong, "\n".join(map(str, wrong))
 
 
 @pytest.mark.parametrize(
