@@ -35,6 +35,8 @@ async def test_a_rule_about_one_path_leaves_the_others_alone(case) -> None:
     async with stage(case) as s:
         await deny_admin(s)
         assert [await outcome(s, path) for path in unusual] == list(unusual)
+        assert await outcome(s, "/a//" + "b" * 2044) == "/a//" + "b" * 2044
+        assert await outcome(s, "/a//" + "b" * 2045) == "/a/" + "b" * 2045
         assert await outcome(s, "/a//admin") == 403
         assert await outcome(s, "/a/admin/../b") == "/a/b", "an app that keeps dot segments would see /a/admin"
         assert await outcome(s, "/a/b//../../admin") != "/a/b//../../admin"
