@@ -27,4 +27,15 @@ def _negated_filters(inventory: Inventory) -> Iterator[Affected]:
 
 RULES: tuple[Rule, ...] = (_negated_filters,)
 
-NOTES: tuple[str, ...] = ("An upgrade to 0.14.0 that is not finalized can no longer be rolled back to 0.13.0.",)
+NOTES: tuple[str, ...] = (
+    "An upgrade to 0.14.0 that is not finalized can no longer be rolled back to 0.13.0.",
+    "Commands that narrow access wait for the proxies, and exit with 7 while one is behind.",
+    "Revoking one instance of a native application, or behind Consul's proxy, is refused.",
+    "Without ACLs, verify_incoming for xDS can stop an agent. Check each host with this release's lictor validate.",
+    "A repeated lictor import can need -overwrite after a restore, or after the history has expired.",
+    "An instance with a port, a sidecar and no check is critical while its application does not listen.",
+    "Behind permissions on paths, an application receives an allowed // unless MergeSlashes is set.",
+    "intentions simulate -detailed-exitcode fails for a change that it cannot judge, until that is accepted.",
+    "intentions learn -apply can need -route or -literal.",
+    "The commands and the web UI refuse a new star in the path of a denial.",
+)
