@@ -25,7 +25,7 @@ def stale_sources(root: Path = ROOT) -> list[str]:
 
     Python would still import the compiled version. Empty unless ``root`` is a source checkout.
     """
-    if not (root / "setup.py").is_file():
+    if not os.path.isfile(root / "setup.py"):
         return []
     outdated = (source for package in COMPILED_PACKAGES for source in _outdated(str(root / package)))
     return sorted(Path(source).relative_to(root).as_posix() for source in outdated)

@@ -11,6 +11,7 @@ from node.config.file import load_config
 from node.config.settings import ClusterConfig
 from node.errors import NodeError
 from node.host.directory import StateDirectory
+from node.host.paths import matching
 from raftstate.model.values.input_warnings import WarningsTo
 
 FILE_NAME = "cluster.toml"
@@ -18,7 +19,7 @@ FILE_NAME = "cluster.toml"
 
 def stored_nodes(config: ClusterConfig) -> list[Path]:
     """Return the nodes' data directories that are not empty."""
-    return [node.data_dir for node in config.nodes.values() if any(node.data_dir.glob("*"))]
+    return [node.data_dir for node in config.nodes.values() if any(matching(node.data_dir, "*"))]
 
 
 def find_config(directory: Path, *, is_default: bool) -> ClusterConfig | None:

@@ -71,7 +71,7 @@ def _agent_failure(error: UserFacingError, args: Args, *more_directories: Path) 
     is_own = not address or is_host_agent(address)
     candidates = [*more_directories, HostDirectory(data_dir()).process_records] if is_own else more_directories
     directories = [directory for directory in candidates if os.path.isdir(directory)]
-    if is_own and data_dir() == DATA_DIR and (is_set_up() or UNIT_RECORDS.exists()):
+    if is_own and data_dir() == DATA_DIR and (is_set_up() or os.path.exists(UNIT_RECORDS)):
         directories.insert(0, UNIT_RECORDS)
     host = HostDirectory(data_dir())
     is_from_setup = is_own and (host.is_set_up() or os.path.exists(host.unfinished_setup))

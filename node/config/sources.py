@@ -13,6 +13,7 @@ from node.config.resolve import Configuration, Rank, Source, flattened, resolve
 from node.config.toml_text import BadToml, parse_toml
 from node.errors import BadRequest
 from node.host.directory import Author, HostDirectory
+from node.host.paths import exists
 
 JOIN = "copied at the join"
 PLACEMENT = "lictor cluster up"
@@ -33,7 +34,7 @@ def read_cluster_file(
     placed = {key: value for key, value in values.items() if as_written.get(key) != value}
 
     record = HostDirectory(path.parent).copied
-    copied = flattened(load_tables(record)) if record.exists() else {}
+    copied = flattened(load_tables(record)) if exists(record) else {}
     learned = {key: value for key, value in values.items() if copied.get(key) == value}
     chosen = {key: value for key, value in values.items() if key not in learned}
     copies = frozenset(SHARED if Author.of(text) is Author.JOIN and not copied else ())

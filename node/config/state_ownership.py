@@ -21,6 +21,7 @@ from node.errors import NodeError
 from node.host.data_dir import DataDir
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.files import sync_directory, write_private
+from node.host.paths import exists, is_dir, matching
 from node.host.stored_files import read_stored_text
 
 log = logging.getLogger("lictor.node")
@@ -66,23 +67,16 @@ def _store(data_dir: Path, file: str, name: str) -> None:
 
 def holds_server(folder: Path) -> bool:
     """Whether a directory holds a server's state."""
-    return any(name.startswith("raft") for name in _names(folder))
+    return any(matching(folder, "raft*"))
 
 
 def states_in(directory: Path) -> list[Path]:
     """Return the subdirectories that hold a node's state."""
-    return [folder for name in _names(directory) if _holds_state(folder := directory / name)]
+    return list(filter(_holds_state, matching(directory, "*")))
 
 
 def _holds_state(folder: Path) -> bool:
-    return (folder / "agent").is_dir() or (folder / "raft" / "journal").is_dir() or (folder / "raft-rejoin").exists()
-
-
-def _names(directory: Path) -> list[str]:
-    try:
-        return sorted(set(os.listdir(directory)) - {"lost+found"})  # at a mount point, and only root may enter it
-    except FileNotFoundError, NotADirectoryError:
-        return []
+    return is_dir(folder / "agent") or is_dir(folder / "raft" / "journal") or exists(folder / "raft-rejoin")
 
 
 def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
@@ -96,7 +90,7 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
     if node.is_server and not _holds_state(node.data_dir):
         reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
-    is_new = not os.path.exists(data_dir.lock_file)
+    is_new = not exists(data_dir.lock_file)
     data_dir.open(may_be_full=not (is_new or node.is_server))
     if config.is_local and os.path.isfile(config.path):
         files = StateDirectory(node.data_dir)
@@ -152,7 +146,7 @@ def _move(old: Path, target: Path) -> None:
         for name in _LOCK_FILES:
             (target / name).unlink(missing_ok=True)
         shutil.rmtree(StateDirectory(target).process_records, ignore_errors=True)
-        if target.exists():
+        if exists(target):
             target.rmdir()
         old.rename(target)
         sync_directory(target.parent)
@@ -167,7 +161,7 @@ def _move(old: Path, target: Path) -> None:
 
 def reject_consul_directory(directory: Path, name: str) -> None:
     """Raise WrongState if a server's directory holds Consul's data."""
-    if consul_files := [part for part in _CONSUL_FILES if (directory / part).exists()]:
+    if consul_files := [part for part in _CONSUL_FILES if exists(directory / part)]:
         raise WrongState(
             f"{directory} holds Consul data ({', '.join(consul_files)}), which {name} cannot read: choose another "
             "data_dir, and migrate the data with `lictor import`"
@@ -189,6 +183,6 @@ def reject_foreign_data(directory: Path, name: str) -> None:
     files = HostDirectory(directory)
     own = (*files.identity, files.servers, files.initial_token, files.join_addresses)
     expected = {"join.token", *(path.name for path in own)}
-    if unexpected := [item for item in _names(directory) if item not in expected]:
+    if unexpected := [item.name for item in matching(directory, "*") if item.name not in expected]:
         listing = ", ".join(unexpected[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, listing)

@@ -7,6 +7,7 @@ a shared lock on it, and the next installation deletes the snapshots that nobody
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from pathlib import Path
 def bundle_directory() -> Path | None:
     """Return the bundle that this process runs from, directly or in a snapshot; None for other installations."""
     prefix = Path(sys.prefix)
-    if not (prefix / "COMPONENTS.md").exists():
+    if not os.path.exists(prefix / "COMPONENTS.md"):
         return None
     return prefix.parents[1] if prefix.parent.name == "snapshots" else prefix
 

@@ -11,6 +11,7 @@ from node.errors import NodeError
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.stored_files import read_stored_text
+lazy from node.host.paths import is_file
 
 MANAGEMENT = "management"
 DNS = "dns"
@@ -52,7 +53,7 @@ def save_tokens(directory: Path, secrets: Mapping[str, str]) -> None:
 def read_token(directory: Path, name: str) -> str:
     """Return a token's secret; empty if the host does not have it. Raises Unreadable, Damaged."""
     file = token_path(directory, name)
-    return read_stored_text(file, "Write the secret of a valid token into it") if file.is_file() else ""
+    return read_stored_text(file, "Write the secret of a valid token into it") if is_file(file) else ""
 
 
 def instances_with_tokens(directory: Path) -> list[str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
 import shlex
 import subprocess
@@ -32,7 +33,7 @@ Method = Literal["pip", "pipx", "uv", "debian", "container", "bundle"]
 def commit(root: Path = ROOT) -> str:
     """Return the abbreviated commit, with ``-dirty`` for uncommitted changes; empty if it is unknown."""
     try:
-        if (root / ".git").exists():
+        if os.path.exists(root / ".git"):
             command = ["git", "-C", str(root), "describe", "--always", "--dirty", "--exclude=*", "--abbrev=8"]
             revision = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout
         else:
@@ -44,12 +45,13 @@ def commit(root: Path = ROOT) -> str:
 
 def install_method(prefix: Path, filesystem: Path = Path("/")) -> Method:
     """Return the tool that manages the Python environment at ``prefix``."""
-    if prefix.is_relative_to(filesystem / "opt/lictor") and (filesystem / "var/lib/dpkg/info/lictor.list").exists():
-        in_container = any((filesystem / marker).exists() for marker in (".dockerenv", "run/.containerenv"))
+    package_list = filesystem / "var/lib/dpkg/info/lictor.list"
+    if prefix.is_relative_to(filesystem / "opt/lictor") and os.path.exists(package_list):
+        in_container = any(os.path.exists(filesystem / marker) for marker in (".dockerenv", "run/.containerenv"))
         return "container" if in_container else "debian"
-    if (prefix / "COMPONENTS.md").exists():
+    if os.path.exists(prefix / "COMPONENTS.md"):
         return "bundle"  # the .rpm or the archive
-    if (prefix / "pipx_metadata.json").exists():
+    if os.path.exists(prefix / "pipx_metadata.json"):
         return "pipx"
     try:
         created_by_uv = re.search(r"^uv *=", (prefix / "pyvenv.cfg").read_text(), re.MULTILINE)

@@ -55,7 +55,7 @@ class RotatedFile(LineFile):
     def __init__(self, settings: LogFile, mode: int = 0o644) -> None:
         """Open the file. Raises OSError."""
         path = Path(settings.path)
-        if settings.path.endswith("/") or path.is_dir():
+        if settings.path.endswith("/") or os.path.isdir(path):
             path /= FILE_NAME
         super().__init__(str(path), mode, create_directory=True)
         self._path = path

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from node.host.directory import HostDirectory
+from node.host.paths import exists
 from node.host.process_state.records import is_locked, read_small_file
 from node.host.users import as_owner
 
@@ -21,7 +22,7 @@ def unfinished_setup(directory: Path) -> str:
     """Return the subcommand that has failed or was interrupted after it wrote ``cluster.toml``; empty if none has."""
     host = HostDirectory(directory)
     with suppress(OSError):
-        if host.config.exists() and not is_locked(host.unfinished_setup):
+        if exists(host.config) and not is_locked(host.unfinished_setup):
             subcommand = read_small_file(host.unfinished_setup)
             return subcommand if subcommand in SUBCOMMANDS else ""
     return ""
@@ -32,7 +33,7 @@ def marking_setup(directory: Path, subcommand: str) -> Iterator[None]:
     """Keep the marker unless the block succeeds. A host that was set up before gets none. Raises HostError."""
     host = HostDirectory(directory)
     with as_owner(directory):
-        is_first = not host.config.exists() or unfinished_setup(directory) == subcommand
+        is_first = not exists(host.config) or unfinished_setup(directory) == subcommand
         marker = host.unfinished_setup.open("w") if is_first else None
         if marker is not None:
             fcntl.flock(marker, fcntl.LOCK_EX)
@@ -46,5 +47,5 @@ def marking_setup(directory: Path, subcommand: str) -> Iterator[None]:
         is_finished = True
     finally:
         with marker, as_owner(directory):
-            if is_finished or not host.config.exists():
+            if is_finished or not exists(host.config):
                 host.unfinished_setup.unlink(missing_ok=True)

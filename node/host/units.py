@@ -18,6 +18,7 @@ from node.host.directory import DATA_DIR, RECORD_VARIABLE, UNIT_RECORDS, HostDir
 from node.host.directory_lock import try_lock
 from node.host.errors import HostError
 from node.host.installation import LICTOR
+from node.host.paths import exists
 from node.host.process_state.records import read_runs
 from node.host.systemctl import run_systemctl
 from node.host.users import User, as_owner
@@ -242,7 +243,7 @@ def configure_agent_unit(arguments: tuple[str, ...], default: tuple[str, ...]) -
     """
     replaceable = f'AGENT_OPTIONS="{shlex.join(arguments[:-1])} '
     try:
-        before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+        before = DEFAULTS_FILE.read_text().splitlines() if exists(DEFAULTS_FILE) else []
         lines = [line for line in before if not line.strip().startswith(replaceable)]
         if any(line.strip().startswith("AGENT_OPTIONS=") for line in lines):
             raise HostError(f"{DEFAULTS_FILE} already configures the agent: remove AGENT_OPTIONS from it")

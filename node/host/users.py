@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from node.host.errors import HostError
+from node.host.paths import exists
 
 
 class User(msgspec.Struct, frozen=True):
@@ -24,7 +25,7 @@ class User(msgspec.Struct, frozen=True):
     @classmethod
     def owning(cls, path: Path) -> User:
         """Return the owner of a path itself, or of its directory if it does not exist. Raises OSError."""
-        owner = path.lstat() if os.path.lexists(path) else path.parent.stat()
+        owner = path.lstat() if exists(path, follow_symlinks=False) else path.parent.stat()
         return cls(owner.st_uid, owner.st_gid)
 
     @classmethod

@@ -6,7 +6,6 @@ Consul's files are only read, so its agent can start again. All functions block 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from node.config.consul.agent import ConsulAgent
 from node.config.consul.persisted_tokens import read_persisted_tokens
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.files import file_name, write_private
+from node.host.paths import exists
 from node.host.stored_files import read_or_set_aside
 from node.migration.consul_files import SavedRegistrations, read_consul_registrations
 
@@ -61,7 +61,7 @@ def save_adopted(saved: SavedRegistrations, data_dir: Path, state_dir: Path, age
 
 def _save_first_tokens(path: Path, data_dir: Path, agent: ConsulAgent) -> None:
     """Save the tokens for requests without one. The agent answers DNS before it has applied its configuration."""
-    if path.exists():
+    if exists(path):
         return
     secrets = read_persisted_tokens(data_dir) if agent.persists_tokens else {}
     secrets.update(agent.tokens)
@@ -95,4 +95,4 @@ def _save(directory: Path, id: str, saved: SavedService | SavedCheck) -> None:
 
 def _last_write(directory: Path, names: Iterable[str]) -> float:
     paths = [directory / name for name in names]
-    return max((path.stat().st_mtime for path in paths if os.path.exists(path)), default=0.0)
+    return max((path.stat().st_mtime for path in paths if exists(path)), default=0.0)

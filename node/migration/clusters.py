@@ -21,6 +21,7 @@ from node.backend.protocol.migration_rpcs import (
     WriteMigration,
 )
 from node.host.addresses import connection_error
+from node.host.paths import is_file
 from node.migration.errors import MigrationError
 from node.waiting import polls
 from raftstate.model.rows.migration import MIRROR_HEADER, ConsulServers, Migration, WholeNode
@@ -107,7 +108,7 @@ class Consul:
         tls = self._preferred.tls
         files = [Path(tls.ca_file)] if tls.ca_file else []
         try:
-            files += filter(Path.is_file, sorted(Path(tls.ca_path).iterdir())) if tls.ca_path else ()
+            files += filter(is_file, sorted(Path(tls.ca_path).iterdir())) if tls.ca_path else ()
             ca_pem = "".join(pem.certificates(file.read_bytes()) for file in files)
         except OSError as error:
             raise MigrationError(f"cannot read the CA certificates in {error.filename}: {error.strerror}") from None

@@ -6,6 +6,7 @@ Source: ``persistedService``, ``persistedCheck`` and ``persistedCheckState`` in 
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,7 @@ from node.agent.checks.ttl_states import TtlState
 from node.agent.store import SavedService
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.config.input.consul_json import convert
+from node.host.paths import matching
 
 DURATIONS = ("TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter")
 _VERBATIM = ("Meta", "Config", "Header", "Weights", "TaggedAddresses")
@@ -43,8 +45,13 @@ def read_consul_registrations(data_dir: Path, since: float = 0.0) -> SavedRegist
         "checks/state": _add_ttl_state,
     }
     for folder, add in readers.items():
-        for path in sorted((data_dir / folder).glob("*")):
-            if path.is_dir() or path.name.endswith("tmp"):
+        try:
+            paths = matching(data_dir / folder, "*")
+        except OSError as error:
+            saved.problems.append(str(error))
+            continue
+        for path in paths:
+            if os.path.isdir(path) or path.name.endswith("tmp"):
                 continue
             try:
                 if path.stat().st_mtime > since:

@@ -6,6 +6,7 @@ import hashlib
 
 from node.backend.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.backend.rpc.methods import Methods
+from node.host.paths import exists
 from node.multicluster.federation.server import Federation
 from node.multicluster.peering.server import PeeringService
 from node.security.tls.contexts import PEERING_ORIGIN, joining_context, server_context
@@ -36,7 +37,7 @@ class ServerPorts:
             blocked=core.consensus.faults.blocks,
             is_banned=hosts.expulsion.is_banned,
             raft_state=core.consensus.monitor.own_state,
-            is_restore_pending=self._files.restore_pending.exists,
+            is_restore_pending=lambda: exists(self._files.restore_pending),
             cluster_id=core.consensus.cluster_id,
             joining=self._join_endpoint(),
             renewal_methods=hosts.expired.methods,

@@ -78,3 +78,9 @@ def test_a_small_job_has_no_second_copy(name: str) -> None:
     patterns = [re.compile(pattern) for pattern in job.patterns]
     found = {file for file, text in sources().items() if any(pattern.search(text) for pattern in patterns)}
     assert found == {job.home, *job.exceptions}, f"use the functions of {job.home}"
+
+
+def test_pathlib_does_not_decide_whether_a_file_exists() -> None:
+    """It reports a file as missing if it may not be examined."""
+    call = re.compile(r"(?<!entry)\.(exists|is_file|is_dir)\(\)|Path\.(exists|is_file|is_dir)\b")
+    assert not [file for file, text in sources().items() if file.startswith(("cli", "node")) and call.search(text)]

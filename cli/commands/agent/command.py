@@ -11,6 +11,7 @@ from cli.errors import PermanentError, UsageError
 from cli.terminal.agent_flags import CONSUL_FLAGS, SET_FLAG, SUFFIXES
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import is_cluster_toml, read_text
+from node.host.paths import exists
 from proxy.logs.serving_output import serving_output
 
 FLAGS = (
@@ -82,6 +83,6 @@ def _is_cluster(path: str) -> bool:
         return False
     if Path(path).suffix.lower() == ".toml":
         return True
-    if not os.path.exists(path):
+    if not exists(path):
         raise UsageError(f"cannot read {path}: {os.strerror(errno.ENOENT)}")
     return is_cluster_toml(read_text(path))

@@ -10,6 +10,7 @@ import tarfile
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,7 @@ from cli.terminal.output_files import is_stdout, write_output
 from node.api.client.subject import Read
 from node.host.files import is_stream
 from node.host.host_tokens import DNS, read_token
+from node.host.paths import Inaccessible
 
 DURATION_S = 30.0
 INTERVAL_S = 10.0
@@ -215,8 +217,9 @@ def debug(args: Args) -> int:
 
 def _default_captures(api: Api) -> list[str]:
     """Return everything, except for the servers' state if this is root on a client, who may not read that."""
-    if api.token and is_host_agent(api.address) and api.token == read_token(data_dir(), DNS):
-        return [name for name in CAPTURES if name not in ("raft", "autopilot")]
+    with suppress(Inaccessible):  # this is not root
+        if api.token and is_host_agent(api.address) and api.token == read_token(data_dir(), DNS):
+            return [name for name in CAPTURES if name not in ("raft", "autopilot")]
     return list(CAPTURES)
 
 

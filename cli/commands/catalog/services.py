@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -20,6 +19,7 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
+from node.host.paths import exists
 from raftstate.model.values.address import parse_address
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ def deregister(args: Args) -> None:
     """Deregister a service and its sidecar."""
     if bool(args.positional) == args.given("id"):
         raise UsageError("lictor services deregister: give either -id ID or definition files")
-    if missing := next((path for path in args.positional if path != "-" and not os.path.exists(path)), None):
+    if missing := next((path for path in args.positional if path != "-" and not exists(path)), None):
         raise UsageError(
             f"there is no definition file {missing}. To deregister by id: lictor services deregister -id {missing}"
         )

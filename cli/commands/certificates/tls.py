@@ -13,6 +13,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, one_line, print_json
 from cli.terminal.progress import Progress
 from node.config.toml_text import parse_toml
+from node.host.paths import exists
 from node.waiting import polls
 
 DEFAULT_DIR = "tls"
@@ -127,7 +128,7 @@ def create_https_cert(args: Args) -> None:
     directory = Path(args.text("dir", DEFAULT_DIR))
     node = args.text("node")
     names = (*args.texts("additional-dnsname"), *args.texts("additional-ipaddress"))
-    if TlsFiles(directory).ca_key.exists():
+    if exists(TlsFiles(directory).ca_key):
         cert, key = issue_https_cert(directory, node, names)
     else:
         cert, key = _request_https_cert(args, directory, node, names)
@@ -149,7 +150,7 @@ def _request_https_cert(args: Args, directory: Path, node: str, names: Sequence[
         signed = Api.of(args).ca.sign_https_certificate(csr, [node, *names])
     except UserFacingError as error:
         raise CliError(f"{files.ca_key} is missing, and the servers did not sign the certificate: {error}") from None
-    if not files.ca.exists():
+    if not exists(files.ca):
         write_public(files.ca, signed["CA"].encode())
     return write_pair(files, f"{node}-https", key, signed["Certificate"].encode())
 

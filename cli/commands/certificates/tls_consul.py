@@ -11,6 +11,7 @@ from pathlib import Path
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import echo
+from node.host.paths import exists
 from raftstate.clock import utc_now
 
 CA_DAYS = 1825
@@ -22,7 +23,7 @@ commands = Commands()
 
 
 def _require_absent(*paths: Path) -> None:
-    if existing := next((path for path in paths if path.exists()), None):
+    if existing := next((path for path in paths if exists(path)), None):
         raise CliError(f"{existing} exists: remove it, or work in another directory")
 
 
@@ -93,7 +94,7 @@ def create_cert(args: Args) -> None:
     names += [*args.texts("additional-dnsname"), *args.texts("additional-ipaddress")]
     for number in itertools.count():
         cert, key = _paths(f"{dc}-{role}-{domain}-{number}")
-        if not cert.exists() and not key.exists():
+        if not exists(cert) and not exists(key):
             break
     certificate, private_key = issue_named_cert(ca, ca_key, name, names, args.number("days", CERT_DAYS))
     echo(f"==> Using {ca} and {ca_key}")

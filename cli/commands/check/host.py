@@ -80,7 +80,7 @@ def clock_finding(state: int) -> Finding:
 
 def disk(directory: Path, *, is_server: bool) -> Finding:
     """Check a node's data disk: free space and, on a server, fsync latency."""
-    existing_dir = next(item for item in (directory, *directory.absolute().parents) if item.exists())
+    existing_dir = next(item for item in (directory, *directory.absolute().parents) if os.path.exists(item))
     free_bytes = shutil.disk_usage(existing_dir).free
     if free_bytes < FREE_BYTES_RECOMMENDED:
         status = FAILED if free_bytes < FREE_BYTES_MIN else WARNING

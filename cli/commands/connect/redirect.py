@@ -11,6 +11,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
+from node.host.paths import exists, is_dir
 from proxy.net.proc import read_proc
 from proxy.redirect import installed, values
 from proxy.redirect.registration import SidecarPorts
@@ -179,10 +180,10 @@ def _check_ports(proxy_id: str, ports: SidecarPorts) -> None:
 
 def _cgroup(text: str) -> str:
     """Return a cgroup's path below the root of the hierarchy."""
-    if not (CGROUP_ROOT / "cgroup.controllers").exists():
+    if not exists(CGROUP_ROOT / "cgroup.controllers"):
         raise CliError(f"-app-cgroup needs cgroup v2 mounted at {CGROUP_ROOT}: use -app-uid instead")
     path = (CGROUP_ROOT / text.removeprefix(f"{CGROUP_ROOT}/").lstrip("/")).resolve()
-    if CGROUP_ROOT not in path.parents or not path.is_dir():
+    if CGROUP_ROOT not in path.parents or not is_dir(path):
         raise CliError(
             f"-app-cgroup: there is no cgroup {text!r} below {CGROUP_ROOT}. A systemd service's cgroup exists only "
             "while it runs, so run this command in its ExecStartPre"

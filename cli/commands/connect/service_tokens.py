@@ -16,6 +16,7 @@ from cli.errors import CliError, UserFacingError
 from cli.terminal.flags import Args
 from node.host.directory import HostDirectory
 from node.host.host_tokens import DNS, instance_token, service_token
+from node.host.paths import is_dir
 
 
 class ServiceTokens:
@@ -29,7 +30,7 @@ class ServiceTokens:
         self._directory = HostDirectory(data_dir()).tokens if is_host_agent(setting(args, "http-addr")) else None
         if args.given("token-dir"):
             self._directory = Path(args.text("token-dir"))
-            if not self._directory.is_dir():
+            if not is_dir(self._directory):
                 raise CliError(f"-token-dir {self._directory} is not a directory")
         _ = self._default().endpoint
 

@@ -20,6 +20,7 @@ from cli.local.cluster.ports import free_offset, free_ports
 from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo
+from node.host.paths import exists
 from node.waiting import wait_until
 
 CHANGE_TIMEOUT_S = 5.0
@@ -42,7 +43,7 @@ commands = Commands()
 def run(args: Args) -> int:
     """Run a local demo: a cluster, two apps, denied calls and failover."""
     given_dir = args.text("dir")
-    if given_dir and Path(given_dir).exists() and any(Path(given_dir).iterdir()):
+    if given_dir and exists(given_dir) and any(Path(given_dir).iterdir()):
         raise UsageError(f"lictor demo: {given_dir} is not empty. Use an empty directory, or omit -dir")
     directory = Path(given_dir or tempfile.mkdtemp(prefix="lictor-demo-")).absolute()
     directory.mkdir(parents=True, exist_ok=True)

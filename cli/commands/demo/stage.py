@@ -22,6 +22,7 @@ from cli.errors import CliError
 from cli.local.cluster.layout import HOST, Plan
 from cli.terminal.output import Styled, echo, note
 from node.host.installation import LICTOR
+from node.host.paths import exists
 from node.processes.sidecar.ready_line import ready_lines
 from node.waiting import wait_until
 
@@ -50,7 +51,7 @@ class BackgroundProcess:
 
     def text(self) -> str:
         """Return the output of the process so far."""
-        return self.log.read_text(errors="replace") if self.log.exists() else ""
+        return self.log.read_text(errors="replace") if exists(self.log) else ""
 
     def signal(self, number: signal.Signals) -> None:
         """Signal the process and everything it started (its process group)."""

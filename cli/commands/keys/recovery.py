@@ -14,6 +14,7 @@ from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.input.snapshot_files import read_snapshot
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
+from node.host.paths import exists
 from node.host.pipes import rereadable
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def ensure_recovery_file(api: ApiClient, path: Path, *, replace: bool = False) -
     """
     from node.security.ca.recovery import RecoveryKey
 
-    is_new = not os.path.exists(path)
+    is_new = not exists(path)
     key = RecoveryKey() if is_new else read_recovery_file(path)
     if is_new:
         _write({path: key.text().encode()})
@@ -141,7 +142,7 @@ def _write(contents: dict[Path, bytes]) -> None:
 
     try:
         for path, data in contents.items():
-            if path.exists() and not is_stream(path) and path.read_bytes() != data:
+            if exists(path) and not is_stream(path) and path.read_bytes() != data:
                 raise CliError(f"{path} already exists with other content: move it away, or choose another place")
         for path, data in contents.items():
             write_secret(path, data)

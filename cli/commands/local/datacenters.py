@@ -13,14 +13,15 @@ from cli.local.cluster.ownership import discard_plan
 from cli.local.cluster.ports import PortsInUse, free_offset, require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, forget_children
 from cli.terminal.output import echo, note, print_json, print_table
+from node.host.paths import exists, matching
 
 
 def create(layout: Layout, plan: Plan, count: int, *, auto_ports: bool) -> None:
     """Write the files of ``count`` datacenters that each follow ``plan``. Raises UserFacingError."""
     steps = [PORT_STEP * number for number in range(len(plans_of(plan, count)))]
-    if taken := sorted(layout.directory.glob("dc?/cluster.*")):
+    if taken := matching(layout.directory, "dc?/cluster.*"):
         raise CliError(f"{taken[0].parent} already holds a cluster. Choose another -dir")
-    if (key := layout.directory / FEDERATION_KEY).exists():
+    if exists(key := layout.directory / FEDERATION_KEY):
         raise CliError(f"{key} exists, and would be replaced. Choose another -dir")
     if auto_ports:
         plan = replace(plan, port_offset=free_offset(plan.servers, plan.clients, standard=False, steps=steps))

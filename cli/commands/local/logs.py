@@ -25,6 +25,7 @@ from cli.terminal.flags import Args, Commands
 from cli.terminal.log_flags import LEVELS, log_flags
 from cli.terminal.output import echo
 from node.api.client.client import DEFAULT_WAIT_S
+from node.host.paths import exists
 
 LINES = 40
 _FOLLOW_POLL_S = 0.2
@@ -77,7 +78,7 @@ def _copied_log(args: Args) -> Path:
 
 def _show_file(args: Args, path: Path, level: str) -> None:
     stop_on_sigterm()
-    position = path.stat().st_size if path.exists() else 0
+    position = path.stat().st_size if exists(path) else 0
     tail = (line for line in log_tail(path, sys.maxsize).splitlines() if rank_of(line) >= RANKS[level])
     for line in deque(tail, maxlen=args.number("lines", LINES)):
         _print(args, line)
@@ -102,7 +103,7 @@ def _print(args: Args, line: str) -> None:
 
 def _new_bytes(path: Path, position: int) -> Iterator[bytes]:
     while True:
-        if path.exists() and path.stat().st_size > position:
+        if exists(path) and path.stat().st_size > position:
             with path.open("rb") as file:
                 file.seek(position)
                 data = file.read()

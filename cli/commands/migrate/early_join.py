@@ -12,6 +12,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.output import note
 from node.host.directory import HostDirectory
 from node.host.installation import LICTOR
+from node.host.paths import exists
 from node.host.users import User
 from node.security.tls.contexts import TlsFiles
 
@@ -26,7 +27,7 @@ def parse_flags(text: str) -> list[str]:
 
 def has_joined(files: HostDirectory, node: str) -> bool:
     """Whether this host has its node certificate."""
-    return TlsFiles(files.tls).cert(node).exists()
+    return exists(TlsFiles(files.tls).cert(node))
 
 
 def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> None:

@@ -36,6 +36,7 @@ from node.errors import NodeError
 from node.host.addresses import connection_error
 from node.host.directory import HostDirectory
 from node.host.files import remove, write_private
+from node.host.paths import exists
 from node.host.stored_files import json_of, read_stored
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
@@ -82,7 +83,7 @@ class HostMove:
             self._report_dry_run(state, target)
             return
         connection_hold.require_permission(self._held_ports(state))
-        is_new_move = not file.exists()
+        is_new_move = not exists(file)
         is_new_move_to_lictor = is_new_move and target is Side.LICTOR
         if is_new_move_to_lictor:
             self.programs.join()

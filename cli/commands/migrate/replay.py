@@ -16,6 +16,7 @@ from node.agent.local import Owner
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
+from node.host.paths import exists, matching
 from node.host.stored_files import read_or_set_aside
 from node.host.users import User
 from node.migration.adoption import MARKER, TTL_FILE
@@ -29,7 +30,7 @@ from raftstate.model.values.durations import format_duration
 def replay_registrations(consul: Api, data_dir: Path, lictor_dir: Path, node: str) -> None:
     """Update the local Consul agent, and then delete Lictor's saved registrations. Raises UserFacingError."""
     directory = HostDirectory(lictor_dir).states / node / "agent"
-    if not (directory / MARKER).exists():
+    if not exists(directory / MARKER):
         return
     with _agent_user(lictor_dir).acting():
         ours = _read_lictor_registrations(directory)
@@ -68,7 +69,7 @@ def _keep_consuls(ours: SavedRegistrations, theirs: SavedRegistrations, renewed:
 
 def adopted_node(data_dir: Path) -> str:
     """Return the name of the Lictor agent that has replaced Consul's in a data directory; empty if none has."""
-    return next((marker.parents[1].name for marker in data_dir.glob(f"data/*/agent/{MARKER}")), "")
+    return next((marker.parents[1].name for marker in matching(data_dir, f"data/*/agent/{MARKER}")), "")
 
 
 def forget_registrations(data_dir: Path, node: str) -> None:

@@ -19,6 +19,7 @@ from node.host.directory import DATA_DIR, HostDirectory
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.installation import LICTOR
+from node.host.paths import exists
 from node.host.pipes import inheritance
 from node.host.units import BACKUP_UNIT, Supervisor, Systemd, Unit
 from node.host.users import as_owner
@@ -43,7 +44,7 @@ def _pending_file(directory: Path) -> Path:
 def is_restore_pending(directory: Path) -> bool:
     """Whether this server was set up to restore a backup, and has not done so yet."""
     with as_owner(directory):
-        return _pending_file(directory).exists()
+        return exists(_pending_file(directory))
 
 
 def warn_of_earlier_cluster(directory: Path) -> None:

@@ -43,6 +43,7 @@ from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
 from node.host.join_addresses import read_join_addresses, save_join_addresses
+from node.host.paths import exists, is_file, matching
 from node.host.unfinished_setup import marking_setup
 from node.host.units import (
     AGENT_UNIT,
@@ -118,7 +119,7 @@ def _set_up_server(args: Args, directory: Path) -> None:
     restored_keys = backups.keys_in_backup(backup, recovery_file) if backup else {}
     with as_owner(directory):
         file = HostDirectory(directory).config
-        if not file.exists():
+        if not exists(file):
             _require_empty(directory)
             if not backup:
                 backups.warn_of_earlier_cluster(directory)
@@ -126,11 +127,11 @@ def _set_up_server(args: Args, directory: Path) -> None:
         elif HostDirectory(directory).author() is not Author.SETUP:
             raise CliError(f"{directory} already belongs to a node that `lictor setup server` did not set up")
         config, node = _load(args, directory)
-        is_new = not HostDirectory(directory).states.exists()
+        is_new = not exists(HostDirectory(directory).states)
         if is_new:  # afterwards, new keys could not read the state
             backups.install_keys(directory, restored_keys)
             ensure_local_pki(config)
-        if not token_path(directory, MANAGEMENT).exists():
+        if not exists(token_path(directory, MANAGEMENT)):
             save_tokens(directory, {MANAGEMENT: str(uuid.uuid4())})
     if not backup and backups.is_restore_pending(directory):
         raise CliError(f"a restore into {directory} has not finished: repeat this command with -restore BACKUP")
@@ -179,7 +180,7 @@ def join(args: Args) -> None:
 
 def _set_up_member(args: Args, directory: Path) -> None:
     with as_owner(directory):
-        has_joined = HostDirectory(directory).config.exists()
+        has_joined = exists(HostDirectory(directory).config)
         if not has_joined:
             _require_empty(directory)
     servers = _given_servers(args)
@@ -196,7 +197,7 @@ def _set_up_member(args: Args, directory: Path) -> None:
         with as_owner(directory):
             _, node = _load(args, directory)
         _finish(_start_agent(supervisor, directory, node), supervisor, directory, node)
-    if services := sorted(path.name for path in HostDirectory(directory).tokens.glob("service/*")):
+    if services := sorted(path.name for path in matching(HostDirectory(directory).tokens, "service/*")):
         echo(f"This host may run {', '.join(services)}. To add a service: lictor services add NAME -port PORT")
 
 
@@ -205,7 +206,7 @@ def rotate_token(args: Args) -> None:
     """Replace this server's management token, and delete its old ones."""
     directory = directory_of(args)
     with as_owner(directory):
-        if not (file := token_path(directory, MANAGEMENT)).exists() or not agent_address(directory):
+        if not exists(file := token_path(directory, MANAGEMENT)) or not agent_address(directory):
             raise CliError(f"{file} does not exist: run this on a server that `lictor setup` has set up")
         config, _ = _load(args, directory)
         api = Api(trusted_address(), token=read_token(directory, MANAGEMENT))
@@ -267,10 +268,10 @@ def _state_of(directory: Path) -> object:
     """Return what `server` and `join` may change on this host."""
     host = HostDirectory(directory)
     with as_owner(directory):
-        if not host.config.exists():
+        if not exists(host.config):
             return None
-        paths = (host.config, host.join_addresses, *host.tokens.glob("*"))
-        files = {path: path.read_bytes() for path in paths if path.is_file()}
+        paths = (host.config, host.join_addresses, *matching(host.tokens, "*"))
+        files = {path: path.read_bytes() for path in paths if is_file(path)}
     supervisor = supervisor_of(directory)
     units = [Unit(AGENT_UNIT), *sidecar_units(directory).values()]
     units += [Unit(BACKUP_UNIT)] if token_path(directory, MANAGEMENT) in files else []
@@ -374,7 +375,7 @@ def _ports(args: Args) -> dict[str, Any]:
 
 
 def _require_empty(directory: Path) -> None:
-    if found := [name for name in ("data", "raft", "serf") if (directory / name).exists()]:
+    if found := [name for name in ("data", "raft", "serf") if exists(directory / name)]:
         raise CliError(
             f"{directory / found[0]} holds a node's state: move it away, or choose another -data-dir. If this host "
             "has only lost its cluster.toml, restore that file instead"
@@ -438,7 +439,7 @@ def _own_name(args: Args, file: Path) -> str:
     with_state = [state.name for state in states_in(config.data_dir)]
     if len(with_state) == 1 and with_state[0] in load_config_of(file, with_state[0]).nodes:
         return with_state[0]
-    with_key = [name for name in config.nodes if (config.tls_dir / f"{name}-key.pem").exists()]
+    with_key = [name for name in config.nodes if exists(config.tls_dir / f"{name}-key.pem")]
     if len(with_key) > 1:
         return _node_name(args)
     return with_key[0] if with_key else list(config.nodes)[-1]  # setup writes this host's own section last
@@ -535,7 +536,7 @@ def _reject_missing_leader(api: Api) -> None:
 def _catalog_name(api: Api, directory: Path, node: NodeConfig) -> str:
     """Return the name under which the cluster lists this host. It may be about to follow a new hostname."""
     with as_owner(directory):
-        ids = [file.read_text(errors="replace").strip() for file in directory.glob("data/*/agent/node-id")]
+        ids = [file.read_text(errors="replace").strip() for file in matching(directory, "data/*/agent/node-id")]
     rows = api.catalog.nodes().fetch()
     return next((str(row["Node"]) for row in rows if row["ID"] in ids), node.name)
 

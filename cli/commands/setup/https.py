@@ -15,6 +15,7 @@ from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.toml_text import with_node_keys
 from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import write_private, write_public
+from node.host.paths import exists
 from node.migration.units.lictor_units import BESIDE_FILE
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.https_names import cluster_dns_names
@@ -33,7 +34,7 @@ def is_migrated(directory: Path) -> bool:
         return False
     if directory != DATA_DIR:
         raise CliError("this agent has a Consul configuration: set ports.https and its certificate there")
-    if BESIDE_FILE.exists():
+    if exists(BESIDE_FILE):
         raise CliError("Consul still serves this host's API: run lictor migrate finish first")
     return True
 

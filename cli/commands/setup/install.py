@@ -12,6 +12,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from node.host.bundle import bundle_directory
 from node.host.directory import DATA_DIR
+from node.host.paths import exists
 from node.version import LICTOR_VERSION
 
 HOME = Path("/opt/lictor")
@@ -49,9 +50,9 @@ def switch_to_installed(directory: Path) -> None:
     Otherwise return. Raises UserFacingError.
     """
     script = _install_script()
-    if script is None or directory != DATA_DIR or os.geteuid() != 0 or not SYSTEMD_STATE.exists():
+    if script is None or directory != DATA_DIR or os.geteuid() != 0 or not exists(SYSTEMD_STATE):
         return
-    if not (HOME / "snapshots/current").exists():
+    if not exists(HOME / "snapshots/current"):
         _install(script)
     elif script.parent.samefile(HOME):
         return
@@ -63,7 +64,7 @@ def switch_to_installed(directory: Path) -> None:
 
 def _install_script() -> Path | None:
     bundle = bundle_directory()
-    if bundle is None or not (bundle / "install.sh").exists():
+    if bundle is None or not exists(bundle / "install.sh"):
         return None
     return bundle / "install.sh"
 

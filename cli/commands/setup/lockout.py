@@ -28,6 +28,7 @@ from node.errors import NodeError, PkiError
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.host_tokens import DNS, read_token
 from node.host.join_addresses import read_join_addresses
+from node.host.paths import exists
 from node.host.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from node.host.users import as_owner
 from node.security.tls.contexts import TlsFiles
@@ -173,7 +174,7 @@ def reset(supervisor: Supervisor, directory: Path) -> None:
     with as_owner(directory):
         target = Path(tempfile.mkdtemp(prefix="before-rejoin-", dir=directory))
         for path in (*HostDirectory(directory).identity, directory / SHARED_DIRECTORY):
-            if path.exists():
+            if exists(path):
                 path.rename(target / path.name)
         was_server = any(map(holds_server, states_in(HostDirectory(target).states)))
     disposal = "but keep that, because it may have the only copy of a cluster" if was_server else "then delete that"

@@ -33,6 +33,7 @@ from node.host.host_tokens import (
     service_token,
     token_path,
 )
+from node.host.paths import exists, matching
 from node.host.stored_files import read_stored_text
 from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
 from node.host.users import as_owner
@@ -182,7 +183,7 @@ def _add(args: Args, definition: Definition) -> None:
         before = fetch_registration(api, sidecar_id)
         record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
         with as_owner(directory):
-            was_added = record.exists()
+            was_added = exists(record)
         sidecar_port = args.number("sidecar-port") or definition.sidecar.port or (before["Port"] if before else 0)
         held = []
         if before and not supervisor.failure(unit):
@@ -266,9 +267,9 @@ def _remove(args: Args, instance: str) -> None:
     with as_owner(directory):
         service = read_stored_text(shared_file, "Correct the service's name in it")
         token_file = token_path(directory, service_token(service) if service else instance_token(instance))
-        if token_file.exists() and not (args.given("token") or args.given("token-file")):
+        if exists(token_file) and not (args.given("token") or args.given("token-file")):
             api = api.copy_with(token=read_stored_text(token_file, "Pass a token with -token-file"))
-        was_added = bool(service) or token_file.exists()
+        was_added = bool(service) or exists(token_file)
     registration = fetch_registration(api, instance)
     if not (registration or was_added):
         raise AlreadyAbsent(f"no instance called {instance} is registered on this host. See: lictor services list")
@@ -318,7 +319,7 @@ def sidecar_units(directory: Path) -> dict[str, Unit]:
     """Return the sidecars of the instances that were added on this host, by instance."""
     with as_owner(directory):
         instances = instances_with_tokens(directory)
-        shared = sorted(path.name for path in (directory / SHARED_DIRECTORY).glob("*"))
+        shared = sorted(path.name for path in matching(directory / SHARED_DIRECTORY, "*"))
     units = {instance: _unit(directory, instance) for instance in instances}
     return units | dict.fromkeys(shared, _shared_unit(directory))
 
@@ -330,8 +331,8 @@ def _shared_file(directory: Path, instance: str) -> Path:
 def _is_shared(args: Args, directory: Path, instance: str) -> bool:
     """Return whether an instance uses the shared proxy. Raises UserFacingError if the flag would change that."""
     with as_owner(directory):
-        was_shared = _shared_file(directory, instance).exists()
-        has_own = token_path(directory, instance_token(instance)).exists()
+        was_shared = exists(_shared_file(directory, instance))
+        has_own = exists(token_path(directory, instance_token(instance)))
     shared = args.boolean("shared") if args.given("shared") else was_shared
     if has_own if shared else was_shared:
         where = "its own sidecar" if has_own else "the shared proxy"
@@ -344,7 +345,7 @@ def _recorded(directory: Path, file: Path, text: str) -> Iterator[bool]:
     """Write a private file, and yield whether it has changed. If the block fails, the change is undone."""
     content = f"{text}\n".encode()
     with as_owner(directory):
-        before = file.read_bytes() if file.exists() else None
+        before = file.read_bytes() if exists(file) else None
         HostDirectory(directory).tokens.mkdir(mode=0o700, exist_ok=True)
         update_private(file, content)
     try:

@@ -39,6 +39,7 @@ from cli.terminal.progress import Progress
 from node.api.client.client import ROUTES
 from node.api.client.errors import ApiError
 from node.host.backup_files import latest_backup
+from node.host.paths import is_dir
 from node.host.pipes import rereadable
 from node.host.process_state.records import RECORDER
 from node.host.process_state.status import BACKUP_FAILING, BACKUPS_MISSING
@@ -211,7 +212,7 @@ def agent(args: Args) -> None:
     """
     directory = Path(args.text("local-path", "."))
     interval_s = args.seconds("interval", INTERVAL_S)
-    if not directory.is_dir():
+    if not is_dir(directory):
         raise UsageError(f"lictor snapshot agent: -local-path {directory} is not a directory")
     ROUTES.load_subjects()
     stopped = threading.Event()

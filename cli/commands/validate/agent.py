@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -86,7 +87,7 @@ def _check_cluster_file(agent: ConsulAgent) -> None:
 def _host_warnings(agent: ConsulAgent) -> Iterator[str]:
     """Yield the problems that depend on this host or on flags, and so may not apply where the agent runs."""
     node = agent.tables["node"]
-    if agent.server and agent.data_dir and not HostDirectory(Path(agent.data_dir)).config.exists():
+    if agent.server and agent.data_dir and not os.path.exists(HostDirectory(Path(agent.data_dir)).config):
         try:
             reject_consul_directory(Path(agent.data_dir), agent.node)
         except (NodeError, OSError) as error:

@@ -44,7 +44,7 @@ def table_digests(file: Tables) -> dict[str, str]:
 def _mesh_files(layout: Layout) -> Iterator[Path]:
     for path in map(Path, layout.place(layout.config, layout.placement).workloads.mesh_files):
         with suppress(UsageError):  # it cannot be read
-            yield from files_in(path, ()) if path.is_dir() else [path]
+            yield from files_in(path, ()) if os.path.isdir(path) else [path]
 
 
 def edited_parts(layout: Layout) -> list[str]:

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from cli.api.other_clusters import pid_file_of
 from cli.local.cluster.layout import Layout
 from cli.terminal.output import note
+from node.host.paths import exists
 
 _POLL_S = 0.1
 _CREDENTIALS = struct.Struct("3i")
@@ -48,7 +49,7 @@ def _is_starting_app(layout: Layout) -> bool:
     return (
         pid_file is not None
         and pid_file == layout.pid(pid_file.stem).resolve()
-        and layout.starting(pid_file.stem).exists()
+        and exists(layout.starting(pid_file.stem))
     )
 
 

@@ -15,6 +15,7 @@ from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim
 from node.config.local_cluster import Tables, nodes_in
 from node.host.files import update_private
+from node.host.paths import exists
 from node.host.stored_files import json_of, read_or_ignore
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ def is_needed(layout: Layout, config: ClusterConfig, name: str, peers: Collectio
     """Whether a deleted node still votes or has workloads. Not so after ``lictor leave``, or if it was renamed."""
     data_dir = config.nodes[name].data_dir
     declared = layout.read(layout.tables(), layout.config, layout.placement).nodes.values()
-    if not data_dir.exists() or any(node.data_dir == data_dir for node in declared):
+    if not exists(data_dir) or any(node.data_dir == data_dir for node in declared):
         return False
     return name in peers or any(workload.node == name for workload in layout.workloads)
 
@@ -68,7 +69,7 @@ def stored_peers(config: ClusterConfig) -> dict[str, str]:
 
     stored = []
     for server in config.servers():
-        if not (server.data_dir / "raft").exists():  # the list is kept with the certificates, and outlasts the data
+        if not exists(server.data_dir / "raft"):  # the list is kept with the certificates, and outlasts the data
             continue
         stored.append(read_or_ignore(TlsFiles(config.tls_dir).members(server.name), json_of(CommittedMembers)))
     latest = max(filter(None, stored), key=lambda item: item.index, default=None)

@@ -22,6 +22,7 @@ from node.config.local_cluster import Tables
 from node.host.data_dir import DataDir
 from node.host.directory import StateDirectory
 from node.host.files import is_same_file
+from node.host.paths import exists
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -50,7 +51,8 @@ def require_no_copy(layout: Layout, config: ClusterConfig) -> None:
     for origin in map(Layout, _origins(layout, record, config)):
         if is_same_file(origin.directory, layout.directory):
             continue
-        has_original = origin.record_file.exists() and (record.directory or _has_copied_file(layout, origin, config))
+        has_record = os.path.exists(origin.record_file)
+        has_original = has_record and (record.directory or _has_copied_file(layout, origin, config))
         if has_original or _has_copied_data(layout, origin, config):
             raise IsCopy(layout, origin)
 
@@ -61,7 +63,7 @@ def require_own_node(layout: Layout, config: ClusterConfig, name: str) -> None:
     file = _last_file(data_dir)
     if file in (None, layout.config.resolve(), config.path.resolve()) or _holds_data(layout, config):
         return
-    if file is not None and file.exists():  # otherwise the project was moved
+    if file is not None and exists(file):  # otherwise the project was moved
         raise IsOthersNode(
             f"{name} runs with the data in {data_dir}, but was started from another file, {file}. Nothing was "
             "changed. Run the command in that project, or give this one its own data_dir"
@@ -145,9 +147,9 @@ def has_moved(layout: Layout, file: Path, tables: Tables, config: ClusterConfig)
         return False
     if (record.directory and not is_same_file(Path(record.directory), layout.directory)) or _is_copy(layout):
         return True
-    if _holds_data(layout, config) and layout.config.parent.exists():
+    if _holds_data(layout, config) and os.path.exists(layout.config.parent):
         return False  # any file would resolve to this data, and the project's folder is still there
-    return not (layout.config.exists() or is_other_project)
+    return not (os.path.exists(layout.config) or is_other_project)
 
 
 def _locates_data(layout: Layout, config: ClusterConfig) -> bool:
@@ -196,7 +198,7 @@ def moved_record(record: Record, file: Path) -> Record:
 
     def moved(directory: str) -> str:
         old = Path(os.path.normpath(directory))
-        if old.is_relative_to(old_root) and (new := new_root / old.relative_to(old_root)).is_dir():
+        if old.is_relative_to(old_root) and os.path.isdir(new := new_root / old.relative_to(old_root)):
             return str(new)
         return directory
 

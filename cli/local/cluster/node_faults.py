@@ -11,6 +11,7 @@ from cli.errors import NoAgent, OutcomeUnknown, UsageError
 from cli.local.cluster.nodes import LocalNodes
 from cli.local.cluster.processes import PAUSED, RUNNING
 from cli.local.cluster.slowness import FULL_SPEED, Slowness, incoming_links, read_slowness, write_slowness
+from node.host.paths import exists
 from node.host.stored_files import json_of, read_stored, read_stored_text
 from node.waiting import polls
 
@@ -86,7 +87,7 @@ class FaultInjector(LocalNodes):
     def _cut_calls(self, name: str, peers: Sequence[str]) -> None:
         """Proxies outlive their agent, so one that is not running must later tell them of a partition's end too."""
         file = self.layout.pending_cut(name)
-        if not (peers or file.exists()):
+        if not (peers or exists(file)):
             return
         is_running = self.state(name) == RUNNING
         if is_running:
@@ -137,7 +138,7 @@ class FaultInjector(LocalNodes):
             self.layout.slowness.unlink()
 
     def _restore_slowness(self, name: str) -> None:
-        if name in self.servers and self.layout.slowness.exists():
+        if name in self.servers and exists(self.layout.slowness):
             self._send_slowness(name, self.slow_servers())
 
     def _send_slowness(self, name: str, slow: Mapping[str, Slowness]) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 from node.config.settings import CLIENT, NodeConfig
 from node.config.state_ownership import certified_name, store_certified_name
 from node.errors import PkiError
+from node.host.paths import exists
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.renewal import CertificateReply
 
@@ -36,7 +37,7 @@ class ClientCertificate:
         self._send_request = send_request
         self._on_changed = on_changed
         previous = certified_name(node.data_dir)
-        self.name = previous if previous and files.cert(previous).exists() else node.name
+        self.name = previous if previous and exists(files.cert(previous)) else node.name
         """The node's name in the certificate that it uses."""
         if not previous:
             store_certified_name(node.data_dir, self.name)
@@ -49,7 +50,7 @@ class ClientCertificate:
     async def prepare(self) -> None:
         """Get a certificate with the new name from the servers, unless one exists. Raises NodeError, OSError."""
         name = self._node.name
-        if self._files.cert(name).exists():
+        if exists(self._files.cert(name)):
             return
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.security.tls.certificates")
         key, csr = await asyncio.to_thread(certificates.create_csr, name)

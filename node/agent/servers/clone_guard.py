@@ -18,6 +18,7 @@ from node.backend.rpc.client import ClientConnection
 from node.errors import ClonedHost
 from node.host.addresses import has_address
 from node.host.files import Unwritable, write_private
+from node.host.paths import exists
 from node.host.stored_files import read_stored_text
 
 log = logging.getLogger("lictor.client")
@@ -32,7 +33,7 @@ HEARD_TTLS = 1.5
 
 def reject_known_copy(data_dir: Path) -> None:
     """Raise ClonedHost if this node was found to be a copy."""
-    if (file := data_dir / COPY_FILE).exists():
+    if exists(file := data_dir / COPY_FILE):
         raise _copy_error(file, file.read_text(errors="replace"))
 
 

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from node.host.paths import exists
 from proxy.net.proc import process_strings
 
 _PROPERTIES = (
@@ -87,7 +88,7 @@ class UnitState:
         """Raises OSError, and ValueError for syntax that only systemd can interpret."""
         variables = dict(item.split("=", 1) for item in shlex.split(self["Environment"]))
         for name, is_optional in re.findall(r"(.+) \(ignore_errors=(\w+)\)", self["EnvironmentFiles"]):
-            if is_optional == "yes" and not Path(name).exists():
+            if is_optional == "yes" and not exists(name):
                 continue
             text = re.sub(r"(?m)^\s*[#;].*", "", Path(name).read_text()).replace("\\\n", "")
             if "_OPTIONS=" in _ASSIGNMENT.sub("", text):

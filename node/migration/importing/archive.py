@@ -8,15 +8,16 @@ from __future__ import annotations
 import base64
 import datetime
 import hashlib
+import os
 import tarfile
 import zlib
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 import msgpack
 
 from node.api.client.subject import quote
+from node.host.paths import is_file
 from node.host.pipes import SNAPSHOT_BYTES_MAX, is_pipe, rereadable
 from raftstate.entries import INTENTIONS
 from raftstate.model.values.durations import format_duration
@@ -70,14 +71,14 @@ class BadSnapshot(UserFacingError):
 def is_snapshot(address: str) -> bool:
     """Whether ``-from`` names a file rather than a cluster's address."""
     is_path = "://" not in address and (address.endswith(".snap") or address.startswith(("/", ".")))
-    return is_path or Path(address).is_file() or is_pipe(address)
+    return is_path or os.path.isfile(address) or is_pipe(address)
 
 
 def read_snapshot(path: str) -> dict[str, Any]:
     """Return the API responses by path. Raises UserFacingError if the file is not a valid Consul snapshot."""
     responses: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
     responses |= {name: [] for name in _LISTS.values()}
-    if not (Path(path).is_file() or is_pipe(path)):
+    if not (is_file(path) or is_pipe(path)):
         raise BadSnapshot(f"-from {path}: no such file")
     try:
         for type_, record in records(_read_state(path)):

@@ -18,6 +18,7 @@ from node.config.trusted_network import trusts_network
 from node.host.directory import DATA_DIR, HostDirectory
 from node.host.files import write_public
 from node.host.host_tokens import MANAGEMENT, read_token
+from node.host.paths import exists
 from node.host.stored_files import json_of, read_stored
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT, DEFAULTS_FILE, Systemd, Unit, sidecar_unit_name
@@ -51,7 +52,7 @@ def _agent_flags() -> list[str]:
 def _write_agent_flags(flags: Sequence[str]) -> None:
     """Give the agent's unit these arguments, and the trust in the network that this command has."""
     values = {"AGENT_OPTIONS": shlex.join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
-    before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    before = DEFAULTS_FILE.read_text().splitlines() if exists(DEFAULTS_FILE) else []
     lines = [line for line in before if line.strip().partition("=")[0] not in values]
     lines += [f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in values.items()]
     write_public(DEFAULTS_FILE, "\n".join((*lines, "")).encode())
@@ -72,7 +73,7 @@ def inherit_trust() -> None:
 
 
 def _unit_variable(name: str) -> str:
-    lines = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    lines = DEFAULTS_FILE.read_text().splitlines() if exists(DEFAULTS_FILE) else []
     values = {key: value for key, _, value in (line.strip().partition("=") for line in lines)}
     try:
         return " ".join(shlex.split(values.get(name, "")))

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from node.host.files import remove, write_public
+from node.host.paths import exists
 from node.host.systemctl import systemctl
 from node.migration.clusters import wait_for
 from node.migration.conclusion import EXIT_WAIT_S
@@ -58,7 +59,7 @@ def _undone_drop_in(unit: str) -> Path:
 
 def is_replaced(unit: str) -> bool:
     """Whether `restore` has work to do."""
-    return _drop_in(unit).exists() or _undone_drop_in(unit).exists()
+    return exists(_drop_in(unit)) or exists(_undone_drop_in(unit))
 
 
 def install(replacements: Mapping[str, str]) -> None:
@@ -93,7 +94,7 @@ def activate(*units: str) -> None:
 def restore(*units: str) -> None:
     """Let these units run their own commands again, and start them. Raises UserFacingError."""
     for unit in units:
-        if _drop_in(unit).exists():
+        if exists(_drop_in(unit)):
             kill(unit)
             _drop_in(unit).replace(_undone_drop_in(unit))
     systemctl("daemon-reload")

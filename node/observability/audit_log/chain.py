@@ -19,6 +19,7 @@ import msgspec
 from node.backend.protocol.audit_log_rpcs import GAP, START, Record
 from node.host.files import write_private
 from node.host.log_files import LogFile, RotatedFile, rotated_files
+from node.host.paths import is_file
 from node.host.stored_files import Damaged, decode_stored, json_of
 from raftstate.clock import utc_now
 
@@ -232,7 +233,7 @@ class Chain:
     def _view(self) -> View:
         path = self._path
         rotated = rotated_files(path)
-        if not path.is_file():
+        if not is_file(path):
             return View(rotated, None, 0, self.position)
         active = path.open("rb")
         return View(rotated, active, os.fstat(active.fileno()).st_size, self.position)

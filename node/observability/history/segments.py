@@ -11,6 +11,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from node.backend.protocol.history_rpcs import Position
+from node.host.paths import matching
 
 _LENGTH_BYTES = 4
 _NONCE_BYTES = 12
@@ -76,7 +77,7 @@ class SegmentFiles:
     def keep_only(self, segments: list[Segment]) -> None:
         """Delete all other segments, and whatever was appended to these after their sizes were recorded."""
         sizes = {self._path(segment): segment.size for segment in segments}
-        for path in sorted(self._directory.glob("*.segment")):
+        for path in matching(self._directory, "*.segment"):
             if path not in sizes:
                 path.unlink()
             elif path.stat().st_size > sizes[path]:

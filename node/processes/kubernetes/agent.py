@@ -12,6 +12,7 @@ from node.config.resolve import Rank, Source
 from node.config.sources import assignments
 from node.config.state_ownership import load_config_of
 from node.host.directory import HostDirectory
+from node.host.paths import exists
 from node.processes.kubernetes.api import in_cluster
 from node.processes.kubernetes.pod_names import PodNames
 from node.processes.kubernetes.pod_settings import READY_PATH, SOCKET, pod_variable
@@ -33,7 +34,7 @@ def run_node_agent(
     address = pod_variable("NODE_IP")
     pod = Source(Rank.CHOSEN, "the pod", {"node.advertise_address": address, "join.retry_join": list(servers)})
     overrides = assignments(settings)
-    if not file.exists():
+    if not exists(file):
         token = parse_token(read_token())
         search = before_join(token, name, directory).with_sources(overrides).cluster.join
         own = {"advertise_address": address, "http_socket": SOCKET, "http_port": 0, "grpc_port": 0}

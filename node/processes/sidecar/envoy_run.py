@@ -22,6 +22,7 @@ from typing import Any, TextIO
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.host.installation import envoy_install_command
+from node.host.paths import exists
 from node.host.temporary import temporary_directory
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.ready_line import READY
@@ -206,7 +207,7 @@ class EnvoyRun:
         return "public::" in listeners and (await self._admin_request(admin, "get", "ready")).strip() == "LIVE"
 
     def _admin_address(self) -> str:
-        return self._admin_file.read_text(errors="replace").strip() if self._admin_file.exists() else ""
+        return self._admin_file.read_text(errors="replace").strip() if exists(self._admin_file) else ""
 
     async def _admin_request(self, admin: aiohttp.ClientSession, method: str, path: str) -> str:
         address = self._admin_address()

@@ -14,6 +14,7 @@ from node.backend.protocol.operator_rpcs import SignAgentHttps, SignHttps
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError, PkiError
 from node.host.files import write_private
+from node.host.paths import exists
 from node.security.tls.certificates import create_csr
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.expiry import parse, read_certificates, require_better, summary_of
@@ -53,7 +54,7 @@ async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Ba
 
 def require_plausible(new_pem: str, file: Path, ca_file: Path, now: datetime.datetime) -> None:
     """Raise PkiError if the current certificate should stay, because a clock is wrong."""
-    if file.exists() and now < summary_of(ca_file).not_before:
+    if exists(file) and now < summary_of(ca_file).not_before:
         raise PkiError("by this host's clock, the node CA is not valid yet; keeping the current certificate")
     require_better(new_pem, file, now)
 

@@ -16,6 +16,7 @@ from node.config.state_ownership import certified_name
 from node.errors import NodeError
 from node.host.directory import HostDirectory
 from node.host.free_ports import bind_error
+from node.host.paths import exists
 from node.host.process_state.records import RECORDER, reportable
 from node.host.process_state.status import AGENT, RAFT_DATA_LOST, SETUP_UNFINISHED, Condition, ProcessStatus
 from node.host.process_state.survey import CommandCheck, prune, survey
@@ -77,9 +78,9 @@ def next_start_error(installation: Installation, config: ClusterConfig, node: No
 
 
 def _check_state(current: Path, wanted: Path) -> None:
-    if not (current / "lock").exists():
+    if not exists(current / "lock"):
         raise NodeError(f"its state in {current} has been deleted, moved or unmounted")
-    if wanted.parent != current.parent and not wanted.exists():
+    if wanted.parent != current.parent and not exists(wanted):
         raise NodeError(f"data_dir has changed, and {wanted} does not have its state, which is in {current}")
     for path in (
         current,
@@ -88,7 +89,7 @@ def _check_state(current: Path, wanted: Path) -> None:
         *current.glob("raft/*"),
         *current.glob("raft/*/*"),
     ):
-        if not os.access(path, os.R_OK | os.W_OK) and path.exists() and path.name != "lost+found":
+        if not os.access(path, os.R_OK | os.W_OK) and os.path.exists(path) and path.name != "lost+found":
             raise NodeError(f"it cannot write to {path}: check its owner and mode, and that the disk is writable")
 
 

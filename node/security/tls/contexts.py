@@ -16,6 +16,7 @@ import msgspec
 
 from node.config.settings import ROLES, name_problem
 from node.errors import PkiError
+from node.host.paths import is_file
 from node.security.tls.pem_files import read_key_pair, trust_file
 from node.security.tls.validity import defer_date_checks, require_unexpired
 from node.security.tls.wrong_datacenter import wrong_datacenter
@@ -148,7 +149,7 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted:
     context.set_alpn_protocols(alpn)
     require_private_file(files.key(node))
     for path in (files.ca, files.cert(node), files.key(node)):
-        if not path.is_file():
+        if not is_file(path):
             raise PkiError(
                 f"{path} is missing: check tls_dir, and that its disk is mounted. If this node has no certificate, "
                 f"run `lictor tls cert create -node {node}` and copy the files here"

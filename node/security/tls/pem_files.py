@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from node.errors import PkiError
+from node.host.paths import is_file, matching
 from node.host.pipes import rereadable
 from proxy.net.memory_file import memory_file
 from raftstate.model.values import pem
@@ -75,7 +77,10 @@ def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
 
 def read_cas(path: str | Path) -> bytes:
     """Return the PEM certificates in a file, or in the files of a directory. Raises PkiError."""
-    files = sorted(filter(Path.is_file, Path(path).glob("*"))) if Path(path).is_dir() else [path]
+    try:
+        files = list(filter(is_file, matching(Path(path), "*"))) if os.path.isdir(path) else [path]
+    except OSError as error:
+        raise PkiError(f"{error.filename} cannot be read: {error.strerror}") from None
     if not files:
         raise PkiError(f"{path} is empty")
     return b"\n".join(read_pem(file, CERTIFICATE) for file in files)

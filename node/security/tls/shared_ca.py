@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.host.files import write_private, write_public
+from node.host.paths import exists
 from node.host.x509 import key_pem
 from node.security.tls.certificates import (
     CA_NAME_PREFIX,
@@ -41,10 +42,10 @@ def install_shared_ca(directory: Path, seed: bytes, cluster_key: bytes, node: st
     """
     files = TlsFiles(directory)
     create_directory(directory)
-    if not (files.ca.exists() and files.ca_key.exists()):
+    if not (exists(files.ca) and exists(files.ca_key)):
         certificate, key = derive_shared_ca(seed)
         write_private(files.ca_key, key_pem(key))
         write_public(files.ca, certificate_pem(certificate))
-    if not files.cluster_key.exists():
+    if not exists(files.cluster_key):
         write_private(files.cluster_key, cluster_key)
     issue_node_cert(directory, node, "server", datacenter)

@@ -29,6 +29,7 @@ from node.backend.protocol.key_rpcs import (
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.errors import BadRequest, NodeError, Refused
 from node.host.files import update_private
+from node.host.paths import exists
 from node.security.ca.key_ring import KEY_BYTES, KeyRing, key_id, split_keys
 from node.security.ca.recovery import Encryption
 from node.security.tls.contexts import TlsFiles, load_cluster_key
@@ -71,7 +72,7 @@ class ClusterKeys:
         self._replica = replica
         self._peers = peers
         self._apply = apply
-        self._join_key = load_cluster_key(files.join_key) if files.join_key.exists() else b""
+        self._join_key = load_cluster_key(files.join_key) if exists(files.join_key) else b""
         self._file_lock = asyncio.Lock()
         self._lock = asyncio.Lock()
         self._resealed: tuple[int, float] = (0, 0.0)

@@ -16,6 +16,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
+from node.host.paths import is_dir
 from node.host.pipes import is_pipe
 from node.host.stored_files import Damaged, decode_stored, json_of
 from node.observability.history.archive import HISTORY
@@ -133,7 +134,7 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
 
 def _find_damage(disk: Disk, directory: Path) -> str:
     try:
-        if directory.is_dir():
+        if is_dir(directory):
             verify(disk, str(directory), SnapshotStore(disk, str(directory / SNAPSHOTS)))
     except DataDamaged as error:
         return error.damage
@@ -154,7 +155,7 @@ def _keep_copy(disk: Disk, directory: Path) -> Path:
     """Hard links need no space, and suffice because the damaged files are removed and not changed."""
     copy = directory.with_name(unused_copy_name(disk.listdir(str(directory.parent))))
     shutil.copytree(directory, copy, copy_function=os.link)
-    for folder in (*filter(Path.is_dir, copy.iterdir()), copy, copy.parent):
+    for folder in (*filter(is_dir, copy.iterdir()), copy, copy.parent):
         disk.sync_dir(str(folder))
     return copy
 
@@ -180,7 +181,7 @@ def _with_stored_ids(members: Members, stored: Members) -> Members:
 
 def load_stored_state(data_dir: Path) -> StoredState:
     """Read a stopped server's state from its data directory. Raises NodeError."""
-    if not data_dir.is_dir():
+    if not is_dir(data_dir):
         raise NodeError(f"{data_dir} is not a directory: specify the data directory of a server")
     lock = DataDir(data_dir)
     lock.open()

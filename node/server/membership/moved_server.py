@@ -11,6 +11,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
 from node.errors import Refused
 from node.host.files import write_private
+from node.host.paths import exists
 from node.security.tls.contexts import TlsFiles
 from node.server.membership.discovery import PAUSED_WAIT_S, Discovery, Presence, duplicate_error
 from node.server.membership.remembered_members import RememberedMembers
@@ -47,7 +48,7 @@ async def remembering_duplicate(node: NodeConfig) -> AsyncIterator[None]:
 def refuse_known_copy(node: NodeConfig) -> None:
     """Raise Refused if this server has ever found another one with its ID. Blocks on disk I/O."""
     file = node.data_dir / COPY_FILE
-    if file.exists():
+    if exists(file):
         raise Refused(f"{file.read_text(errors='replace')}. If this one replaces the other for good, delete {file}")
 
 
@@ -56,7 +57,7 @@ def may_be_copy(config: ClusterConfig, node: NodeConfig) -> bool:
     own_id = certified_name(node.data_dir) or node.name
     members = RememberedMembers(TlsFiles(config.tls_dir).members(own_id)).members
     has_moved = any(member.id == own_id and member.address != node.rpc_endpoint for member in members)
-    return has_moved or (node.data_dir / COPY_FILE).exists()
+    return has_moved or exists(node.data_dir / COPY_FILE)
 
 
 async def _settled_presence(previous: Member, replica: Replica, discovery: Discovery) -> Presence:

@@ -14,6 +14,7 @@ from pathlib import Path
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError, Refused
 from node.host.directory import Author, HostDirectory
+from node.host.paths import exists
 from node.waiting import wait_until
 
 _REFUSED = "new-cluster-refused"
@@ -55,10 +56,10 @@ class Permission:
 
     def ask(self) -> bool:
         """Return whether the operator has run the command since the last call."""
-        if self._allowed.exists():
+        if exists(self._allowed):
             self.withdraw()
             return True
-        if not self._refused.exists():
+        if not exists(self._refused):
             self._refused.touch(0o600)
         return False
 
@@ -70,7 +71,7 @@ class Permission:
 
 def is_waiting(node: NodeConfig) -> bool:
     """Whether a running server waits with its `refusal`."""
-    return (node.data_dir / _REFUSED).exists()
+    return exists(node.data_dir / _REFUSED)
 
 
 def allow_new_cluster(node: NodeConfig) -> None:
@@ -85,6 +86,6 @@ def allow_new_cluster(node: NodeConfig) -> None:
         ) from None
     except OSError as error:
         raise NodeError(f"cannot change {node.data_dir}: {error.strerror}; run this as the agent's user") from None
-    if not wait_until(lambda: not allowed.exists(), RESPONSE_S, what=node.name):
+    if not wait_until(lambda: not exists(allowed), RESPONSE_S, what=node.name):
         allowed.unlink(missing_ok=True)
         raise Refused(f"{node.name} has not responded, and nothing was changed: start all servers, and try again")

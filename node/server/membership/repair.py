@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import shlex
 import shutil
@@ -58,7 +59,8 @@ class Repair:
         self._marker = RejoinMarker(RealDisk(), node.data_dir)
         self._remembered = RememberedMembers(self._files.members(self._id)).value
         self._others = [item for item in last_known_servers(config, node) if item.id not in (node.name, self._id)]
-        file = shlex.quote(str(config.path)) if config.path.suffix == ".toml" and config.path.is_file() else "FILE"
+        is_toml = config.path.suffix == ".toml" and os.path.isfile(config.path)
+        file = shlex.quote(str(config.path)) if is_toml else "FILE"
         self._recover = f"lictor operator raft recover -config {file} -node {node.name}"
 
     async def prepare(self, on_wait: OnWait | None = None) -> None:

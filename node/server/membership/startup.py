@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import Refused
+from node.host.paths import exists
 from node.security.tls.contexts import TlsFiles
 from node.server.membership import new_cluster
 from node.server.membership.bootstrap import (
@@ -89,7 +90,7 @@ class RaftStartup:
         self._disk = BootstrapStatus(JOINING)
         """What the disk holds, until the replica has started."""
         self._permission = new_cluster.Permission(self._node.data_dir)
-        self._is_restoring = TlsFiles(config.tls_dir).restore_pending.exists()
+        self._is_restoring = exists(TlsFiles(config.tls_dir).restore_pending)
         """Whether the operator has declared the cluster lost."""
         self._may_start_over = self._is_restoring or new_cluster.is_local_cluster(config)
         self._data_dir_id = _identity(self._node.data_dir)

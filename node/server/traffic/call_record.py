@@ -22,6 +22,7 @@ from node.backend.fairness.scheduler import pause
 from node.backend.protocol.call_rpcs import Cursor, GetRememberedCalls, RememberedCalls, ReportedCalls
 from node.backend.protocol.reports import AgentTraffic
 from node.host.files import Unwritable, write_private
+from node.host.paths import exists
 from node.host.stored_files import Unreadable, read_or_set_aside
 from node.observability.traffic.call_memory import CallMemory, ended_since, outline_of_report, pairs_in, without_paths
 from node.observability.traffic.caller_side import reports_calls
@@ -228,7 +229,7 @@ class CallRecord:
 def _read(path: Path, last_run: float) -> RememberedCalls | None:
     """Return the saved record. After a rollback or a failed save, its calls count, but it covers no period."""
     saved = read_or_set_aside(path, RememberedCalls, "Predictions will report that calls are lost")
-    if saved is not None and (last_run > saved.valid_until or path.with_suffix(UNSAVED_SUFFIX).exists()):
+    if saved is not None and (last_run > saved.valid_until or exists(path.with_suffix(UNSAVED_SUFFIX))):
         log.warning("server: %s lacks the last calls, because the server has run without saving them", path)
         return replace(saved, coverage=None)
     return saved

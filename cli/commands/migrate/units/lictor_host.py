@@ -24,6 +24,7 @@ from node.config.consul.translate import translate
 from node.host.directory import DATA_DIR, StateDirectory
 from node.host.files import remove, update_private, write_private
 from node.host.host_tokens import instance_token, save_tokens
+from node.host.paths import exists, is_dir
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
@@ -39,7 +40,7 @@ _PERSISTED_TOKENS = "acl-tokens.json"
 
 def require_unused() -> None:
     """Raise CliError if the package's agent on this host is not part of the migration."""
-    if read_record() is None and FILES.config.exists():
+    if read_record() is None and exists(FILES.config):
         raise CliError(
             f"{DATA_DIR} belongs to another Lictor agent. If that is no longer needed, stop {AGENT_UNIT}, and empty "
             "the directory"
@@ -53,7 +54,7 @@ def install(host: ConsulHost) -> None:
     with host.user.acting():
         copies = {CONFIG_DIR / name: read_bytes(str(file)) for name, file in host.files.items()}
         credentials = {key: _read_credential(path) for key, path in tls_files.items()}
-        tokens = read_bytes(str(persisted)) if persisted.exists() else b"{}"
+        tokens = read_bytes(str(persisted)) if exists(persisted) else b"{}"
     for directory in (CONFIG_DIR, LINKS, settings.CREDENTIALS):
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)
@@ -87,13 +88,13 @@ def copy_again(saved: Record) -> Record:
 
 
 def _read_credential(path: Path) -> bytes:
-    files = files_in(path, ()) if path.is_dir() else [path]
+    files = files_in(path, ()) if is_dir(path) else [path]
     return b"\n".join(read_bytes(str(file)) for file in files)
 
 
 def _install_credential(name: str, path: Path, content: bytes) -> None:
     write_for_agent(settings.CREDENTIALS / name, content)  # as the unit does at each start
-    if path.is_dir():
+    if is_dir(path):
         write_for_agent(LINKS / name, content)
     else:
         (LINKS / name).unlink(missing_ok=True)
@@ -123,7 +124,7 @@ def mark_as_set_up(record: Record) -> None:
 def adopt_registrations(record: Record) -> None:
     """Stop Lictor's agent, and give it what was registered through the API of Consul's, unless it has that."""
     state_dir = FILES.states / record.node
-    if (state_dir / "agent" / MARKER).exists():
+    if exists(state_dir / "agent" / MARKER):
         return
     systemctl("stop", AGENT_UNIT)
     with record.user.acting():

@@ -21,6 +21,7 @@ from cli.terminal.output import echo, note
 from node.api.client.liveness import is_alive, restart_obstacle
 from node.backend.protocol.migration_rpcs import MigrationStatus, Part
 from node.host.directory import DATA_DIR
+from node.host.paths import exists
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
 from node.migration.clusters import Consul, Lictor, wait_for
@@ -57,7 +58,7 @@ def start(token: str) -> None:
     require_package()
     lictor_units.inherit_trust()
     if (saved := read_record()) is not None and saved.is_handed_over:
-        if BESIDE_FILE.exists():
+        if exists(BESIDE_FILE):
             raise CliError(f"this host has yet to take over from Consul: see journalctl -u {FOLLOWER_UNIT}")
         echo("No changes: the migration is finished")
         return

@@ -20,6 +20,7 @@ from node.config.settings import is_loopback
 from node.host.addresses import connection_error
 from node.host.directory import DATA_DIR
 from node.host.host_tokens import MANAGEMENT, save_tokens
+from node.host.paths import exists
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
@@ -93,7 +94,7 @@ def _beside_flags(host: ConsulHost) -> tuple[str, ...]:
 
 def _start_units(host: ConsulHost, record: Record, peers: list[Peer], secret: str) -> None:
     addresses = [host_port(peer.address, peer.join_port) for peer in peers]
-    before = BESIDE_FILE.read_bytes() if BESIDE_FILE.exists() else b""
+    before = BESIDE_FILE.read_bytes() if exists(BESIDE_FILE) else b""
     config = settings.beside_consul(host.lictor_config, peers[0].join_port, addresses, secret)
     lictor_host.write_config(BESIDE_FILE, config)
     lictor_units.set_agent_flags(record.beside_flags)

@@ -14,6 +14,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from node.api.dns.recursion import DNS_PORT
 from node.host.dns_forwarding import RESOLVED_FILE, probe_name
+from node.host.paths import exists
 from node.waiting import wait_until
 from raftstate.model.values.address import split_host_port
 
@@ -128,7 +129,7 @@ def _replace(resolver: Resolver, wanted: Files, zones: list[str], ordinary_name:
 
 def _reject_foreign_files(current: Files, wanted: Files) -> None:
     for path in wanted.keys() - current.keys():
-        if path.exists():
+        if exists(path):
             raise CliError(f"{path} exists, and this command did not write it: move it away")
 
 

@@ -13,6 +13,7 @@ from cli.commands.setup.dns.configuration import RESOLVER_OF_FILE, Files, Forwar
 from cli.errors import CliError
 from node.host.dns_forwarding import DNSMASQ_FILE, HEADER, LINK_UNIT_FILE, NETWORK_MANAGER_FILE
 from node.host.files import write_public
+from node.host.paths import exists
 from node.host.systemctl import run_systemctl, systemctl_output
 
 RESOLVED_ADDRESSES = ("127.0.0.53", "127.0.0.54")
@@ -54,7 +55,7 @@ def _is_own(address: str) -> bool:
 
 
 def _is_running(resolver: Resolver) -> bool:
-    if resolver is Resolver.NETWORK_MANAGER and not NETWORK_MANAGER_DNSMASQ.exists():
+    if resolver is Resolver.NETWORK_MANAGER and not exists(NETWORK_MANAGER_DNSMASQ):
         return False
     return systemctl_output("is-active", resolver.value) == "active"
 

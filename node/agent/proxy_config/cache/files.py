@@ -115,7 +115,7 @@ class CacheFiles:
             try:
                 if content is not None:
                     # Replacing a file is always synced, so that a power cut leaves one of the two versions.
-                    write = write_private if urgent or path.exists() else _create_unsynced
+                    write = write_private if urgent or os.path.exists(path) else _create_unsynced
                     write(path, to_msgpack(content))
                     self._failing = False
                 elif urgent:
