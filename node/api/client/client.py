@@ -34,7 +34,7 @@ from node.api.client.exchange import ResponseStream, send_request
 from node.api.client.idle_connections import IdleConnections
 from node.api.client.response import Response
 from node.api.client.retries import Retries
-from node.api.client.subject import OnConnect, Params
+from node.api.client.subject import OnConnect, Params, require_utf8
 from node.api.client.subjects import Subjects
 from node.api.client.tls_settings import TlsSettings
 from node.multicluster.consul_fallback import FORWARDED_HEADER
@@ -229,7 +229,9 @@ class ApiClient(Subjects):
         Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
         applied. ``takes_s`` is how long the agent itself may wait for other systems; it is added to the timeout.
         """
-        payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
+        payload = body if isinstance(body, bytes) or body is None else _encode(body)
+        if method != "DELETE":
+            require_utf8("".join(map(str, dict(params).values())))
         request = Request(method, path, params, payload, next(self.request_ids))
         accepted = (200, 404) if allow_404 else (200,)
         return self._request_with_retries(request, accepted, once=once, blocking_wait_s=takes_s)
@@ -583,3 +585,11 @@ def _store(blocks: Iterator[bytes], file: IO[bytes]) -> None:
 def _is_lictor_version(status: int, body: bytes) -> bool:
     """Whether a response to `VERSION_PATH` is Lictor's. Older Consul releases do not have that endpoint."""
     return b'"lictor"' in body if status == 200 else status != 404
+
+
+def _encode(body: Any) -> bytes:
+    """Return a write's body as JSON. Raises UsageError."""
+    text = json.dumps(body)
+    if "\\udc" in text:  # a byte that is not UTF-8, or the second half of a character
+        require_utf8(json.dumps(body, ensure_ascii=False))
+    return text.encode()

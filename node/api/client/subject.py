@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import IO, Any, cast
 
 from node.api.client.response import Response
+from raftstate.user_errors import UsageError
 
 FEDERATION_CHANGE_S = 30.0
 """How long a join, a promotion or the start of replication may wait for other datacenters."""
@@ -129,6 +130,23 @@ class Subject:
 def quote(part: str) -> str:
     """Encode one segment of a path; ids may hold any character."""
     return urllib.parse.quote(part, safe="", errors="surrogateescape")
+
+
+def require_utf8(text: str) -> None:
+    """Raise UsageError if a key or name that is to be written is not UTF-8.
+
+    Python decodes arguments as UTF-8 in every locale, and keeps any other byte as a lone surrogate (PEP 383). A name
+    that was typed in Latin-1 would be stored as another name. The message omits the text, which may be a secret.
+    """
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        import locale
+
+        raise UsageError(
+            f"cannot write a key or name that is not valid UTF-8. The locale is {locale.setlocale(locale.LC_CTYPE)}: "
+            "use UTF-8 in the terminal or script, or set PYTHONUTF8=0 to convert from the locale's encoding"
+        ) from None
 
 
 def switches(value: str = "", **is_set: bool) -> dict[str, str]:

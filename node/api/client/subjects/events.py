@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from node.api.client.subject import Params, Read, Subject, quote
+from node.api.client.subject import Params, Read, Subject, quote, require_utf8
 
 if TYPE_CHECKING:
     from node.api.client.results import Event
@@ -19,4 +19,5 @@ class Events(Subject):
 
     def fire(self, name: str, payload: bytes | None, filters: Params) -> Event:
         """Send an event to the agents that match ``filters``."""
+        require_utf8(name)
         return cast("Event", self._call("PUT", f"/v1/event/fire/{quote(name)}", payload, filters))

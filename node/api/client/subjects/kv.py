@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from node.api.client.subject import Params, Read, Subject, quote, switches
+from node.api.client.subject import Params, Read, Subject, quote, require_utf8, switches
 
 if TYPE_CHECKING:
     from node.api.client.results import KVEntry
@@ -24,6 +24,7 @@ class Kv(Subject):
 
     def put(self, key: str, value: bytes, params: Params = ()) -> bool:
         """Write a key; return False if ``cas``, ``acquire`` or ``release`` has failed."""
+        require_utf8(key)
         return bool(self._call("PUT", key_path(key), value, params))
 
     def delete(self, key: str, params: Params = (), *, verbatim: bool = False) -> bool:
