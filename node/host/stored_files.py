@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
+from typing import TypeForm
 
 import msgspec
 
@@ -46,7 +47,7 @@ def decode_stored[T](path: Path, data: bytes, decode: Callable[[bytes], T], advi
         raise Damaged(path, str(error), advice) from None
 
 
-def json_of[T](kind: type[T]) -> Callable[[bytes], T]:
+def json_of[T](kind: TypeForm[T]) -> Callable[[bytes], T]:
     """Return a decoder for JSON of this type. msgspec alone would skip a field whose name is not UTF-8."""
     return lambda data: msgspec.json.decode(data.decode(), type=kind)
 
@@ -67,7 +68,7 @@ def read_stored_text(path: Path, advice: str) -> str:
     return (read_stored(path, bytes.decode, advice) or "").strip()
 
 
-def read_or_set_aside[T](path: Path, kind: type[T], advice: str) -> T | None:
+def read_or_set_aside[T](path: Path, kind: TypeForm[T], advice: str) -> T | None:
     """Read JSON without which a node can run. A damaged file is logged and renamed. Raises Unreadable."""
     try:
         return read_stored(path, json_of(kind), f"It was renamed to .damaged. {advice}")

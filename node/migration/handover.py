@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from itertools import batched
 from typing import TYPE_CHECKING, cast
 
 from node.api.client.client import ApiClient
@@ -172,8 +173,7 @@ def _keys_in_lock_delay(consul: ApiClient, snapshot: ConsulSnapshot) -> Iterator
     released = [key for key, entry in snapshot.entries.items() if entry.lock_index and not entry.session]
     keys = [*released, *filter(None, snapshot.deleted_keys)]
     session = str(uuid.uuid4())
-    for start in range(0, len(keys), TXN_OPERATIONS_MAX):
-        batch = keys[start : start + TXN_OPERATIONS_MAX]
+    for batch in batched(keys, TXN_OPERATIONS_MAX, strict=False):
         try:
             consul.catalog.transact([{"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in batch])
         except Rejected as rejection:

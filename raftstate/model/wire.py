@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 from functools import cache
-from typing import Any
+from typing import Any, TypeForm
 
 import msgspec
 
@@ -73,7 +73,7 @@ def to_json(value: Any) -> bytes:
     return _json_encoder.encode(value)
 
 
-def from_json_or[T, D](data: bytes | str | None, kind: type[T], default: D) -> T | D:
+def from_json_or[T, D](data: bytes | str | None, kind: TypeForm[T], default: D) -> T | D:
     """Decode JSON into ``kind``. Return ``default`` if there is none, or if it is malformed."""
     try:
         return msgspec.json.decode(data, type=kind) if data else default
@@ -86,6 +86,6 @@ def to_msgpack(value: Any) -> bytes:
     return _msgpack_encoder.encode(value)
 
 
-def from_msgpack[T](data: bytes, kind: type[T]) -> T:
+def from_msgpack[T](data: bytes, kind: TypeForm[T]) -> T:
     """Decode MessagePack into ``kind``. Raises :class:`msgspec.ValidationError` naming the field."""
     return msgspec.msgpack.decode(data, type=kind)

@@ -31,7 +31,7 @@ WAIT_S = 50.0
 """The wait time of each blocking query. Many proxies end an idle request after 60 s."""
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
-_UNKNOWN = object()
+_UNKNOWN = sentinel("_UNKNOWN")
 _ENDING_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
 _Run = Callable[[Sequence[str], dict[str, str], bytes], int]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import batched
 from typing import Any
 from urllib.parse import urlencode
 
@@ -108,8 +109,8 @@ async def _task_addresses(api: _Api, settings: Mapping[str, str]) -> list[str]:
     found: list[str] = []
     for cluster in clusters:
         arns = await _list_arns(api, "ListTasks", {"cluster": cluster, "desiredStatus": "RUNNING", **family})
-        for start in range(0, len(arns), _TASKS_PER_REQUEST):
-            request = {"cluster": cluster, "include": ["TAGS"], "tasks": arns[start : start + _TASKS_PER_REQUEST]}
+        for batch in batched(arns, _TASKS_PER_REQUEST, strict=False):
+            request = {"cluster": cluster, "include": ["TAGS"], "tasks": batch}
             for task in (await _call_ecs(api, "DescribeTasks", request)).tasks:
                 if tag in task.tags and task.desired_status == "RUNNING":
                     details = (detail for attachment in task.attachments for detail in attachment.details)

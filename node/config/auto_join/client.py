@@ -8,7 +8,7 @@ import random
 import urllib.parse
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeForm
 from xml.etree.ElementTree import Element, ParseError, fromstring
 
 import msgspec
@@ -126,7 +126,7 @@ class _Token(msgspec.Struct):
     access_token: str
 
 
-def decode[T](data: bytes, kind: type[T], what: str) -> T:
+def decode[T](data: bytes, kind: TypeForm[T], what: str) -> T:
     """Decode JSON. Raises AutoJoinError, which does not quote the data."""
     try:
         return msgspec.json.decode(data, type=kind)

@@ -8,6 +8,7 @@ import json
 import os
 import time
 from collections.abc import Mapping
+from itertools import batched
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
@@ -71,8 +72,8 @@ async def addresses(client: CloudClient, settings: Mapping[str, str]) -> list[st
         query["filter"] = f"labels.{settings['label_key']}={json.dumps(settings['label_value'], ensure_ascii=False)}"
     tag = settings.get("tag_value")  # the API may reject a filter on tags
     found: list[str] = []
-    for start in range(0, len(zones), _CONCURRENT_ZONES):
-        urls = [f"{url}/{quote(zone.name, safe='')}/instances" for zone in zones[start : start + _CONCURRENT_ZONES]]
+    for batch in batched(zones, _CONCURRENT_ZONES, strict=False):
+        urls = [f"{url}/{quote(zone.name, safe='')}/instances" for zone in batch]
         listings = (_list(client, zone_url, query, headers) for zone_url in urls)
         for instances in await asyncio.gather(*listings, return_exceptions=True):
             if isinstance(instances, BaseException):

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeForm
 
 import msgspec
 from yarl import URL
@@ -73,7 +74,7 @@ class _Status(Fields, frozen=True):
     message: str = ""
 
 
-def _decode[T](data: bytes | msgspec.Raw, kind: type[T]) -> T:
+def _decode[T](data: bytes | msgspec.Raw, kind: TypeForm[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (ValueError, RecursionError) as error:
@@ -117,7 +118,7 @@ class Kubernetes:
         except (RequestFailed, OSError) as error:
             raise KubernetesError(f"cannot reach the Kubernetes API server: {error}") from None
 
-    async def request[T](self, method: str, path: str, kind: type[T], body: object = None, **params: str) -> T:
+    async def request[T](self, method: str, path: str, kind: TypeForm[T], body: object = None, **params: str) -> T:
         """Send one request, and decode its response. The body of a PATCH is a JSON merge patch."""
         async with self._exchange(method, path, params, body) as response:
             return _decode(await read_body(response, self._policy), kind)

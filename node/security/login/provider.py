@@ -151,7 +151,7 @@ class Provider:
             query["acr_values"] = " ".join(config.oidc_acr_values)
         if config.oidc_client_use_pkce is not False:
             digest = hashlib.sha256(verifier.encode()).digest()
-            query["code_challenge"] = base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
+            query["code_challenge"] = base64.urlsafe_b64encode(digest, padded=False).decode()
             query["code_challenge_method"] = "S256"
         return str((await self._endpoint("authorization_endpoint")).update_query(query))
 

@@ -60,7 +60,7 @@ class JoinToken(msgspec.Struct, frozen=True):
 
     def text(self) -> str:
         """Return the token as a string that users can copy."""
-        data = base64.b32encode(self.public_part + self.secret).decode().rstrip("=").lower()
+        data = base64.b32encode(self.public_part + self.secret, padded=False).decode().lower()
         return PREFIX + data + (f"@{','.join(self.servers)}" if self.servers else "")
 
     def server_proof(self, certificate: bytes, nonce: bytes) -> bytes:
@@ -135,7 +135,7 @@ def parse_token(text: str) -> JoinToken:
     text, _, servers = text.strip().partition("@")
     data = text.removeprefix(PREFIX).upper()
     try:
-        decoded = base64.b32decode(data + "=" * (-len(data) % 8))
+        decoded = base64.b32decode(data, padded=False)
     except binascii.Error, ValueError:
         decoded = b""
     if not text.startswith(PREFIX) or len(decoded) != _HEADER.size + SECRET_BYTES:

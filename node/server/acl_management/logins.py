@@ -159,7 +159,7 @@ class Logins:
             method.name, request.redirect_uri, nonce, verifier, request.client_nonce, expires_at, dict(request.meta)
         )
         sealed = self._secrets.seal(_STATE, msgspec.json.encode(state).decode())
-        text = base64.urlsafe_b64encode(sealed).decode().rstrip("=")
+        text = base64.urlsafe_b64encode(sealed, padded=False).decode()
         return await self._provider(method).authorization_url(request.redirect_uri, text, nonce, verifier)
 
     async def callback(self, request: LoginCallback) -> NewToken:
@@ -227,7 +227,7 @@ class Logins:
 
     def _decrypt_state(self, state: str) -> _State | None:
         try:
-            data = base64.urlsafe_b64decode(state + "=" * (-len(state) % 4))
+            data = base64.urlsafe_b64decode(state, padded=False)
             return msgspec.json.decode(self._secrets.decrypt(_STATE, data), type=_State)
         except ValueError, RecursionError:
             return None

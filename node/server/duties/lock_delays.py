@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import batched
 
 import msgspec
 
@@ -73,8 +74,8 @@ class LockDelayTimers:
 
     async def _end(self, delays: tuple[Delay, ...]) -> None:
         try:
-            for start in range(0, len(delays), DELAYS_PER_COMMAND):
-                await self._write(c.EndLockDelays(delays[start : start + DELAYS_PER_COMMAND]))
+            for batch in batched(delays, DELAYS_PER_COMMAND, strict=False):
+                await self._write(c.EndLockDelays(batch))
         except NodeError as error:
             log.debug("leader: cannot end lock delays yet: %s", error)
 

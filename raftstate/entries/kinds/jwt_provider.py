@@ -224,7 +224,7 @@ def key_set_text(jwks: str) -> str:
         return text
     encoded = "".join(text.split()).rstrip("=").replace("-", "+").replace("_", "/")
     try:
-        return base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True).decode()
+        return base64.b64decode(encoded, validate=True, padded=False).decode()
     except binascii.Error, UnicodeDecodeError:
         raise ValueError("is not valid base64") from None
 

@@ -34,4 +34,4 @@ def hashed_label(*parts: str) -> str:
     # Length prefixes keep different lists of parts from encoding to the same text.
     text = "".join(f"{len(part)}:{part}" for part in parts)
     digest = hashlib.sha256(text.encode()).digest()[:_LABEL_BYTES]
-    return base64.b32encode(digest).decode().rstrip("=").lower()
+    return base64.b32encode(digest, padded=False).decode().lower()

@@ -73,4 +73,4 @@ def _redacted_base64(encoded: str, encodings: int) -> str:
 def from_base64(encoded: str) -> bytes:
     """Decode base64 or base64url, ignoring line breaks, missing padding and any other character."""
     data = re.sub(r"\\[nr]|[^A-Za-z0-9+/]", "", encoded.replace("-", "+").replace("_", "/"))
-    return base64.b64decode(data[: len(data) - (len(data) % 4 == 1)] + "==")
+    return base64.b64decode(data[: len(data) - (len(data) % 4 == 1)], padded=False)

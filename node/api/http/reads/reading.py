@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, cast
+from typing import Any, TypeForm, cast
 
 import msgspec
 from aiohttp import web
@@ -44,9 +44,10 @@ class ReadResult(msgspec.Struct):
     query: tuple[str, dict[str, Any], Any] | None = None
     """Set if the response can be cached: the query's name and parameters, and its result before local filtering."""
 
-    def decode[T](self, kind: type[T]) -> T:
+    def decode[T](self, kind: TypeForm[T]) -> T:
         """Return the value as a model type."""
-        return msgspec.convert(self.raw, kind, from_attributes=False)
+        value: T = msgspec.convert(self.raw, kind, from_attributes=False)
+        return value
 
     def rows[T](self, kind: type[T]) -> list[T]:
         """Return the value as a new list of model values."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeForm
 
 import msgspec
 
@@ -42,14 +42,14 @@ class End:
     """A destination's named port."""
 
 
-async def rows_of(collector: Collector, query: str, kind: Any, **params: Any) -> Any:
+async def rows_of[T](collector: Collector, query: str, kind: TypeForm[T], **params: Any) -> T:
     """Return a query's decoded result."""
     return (await collector.backend.query(query, params)).decode(kind)
 
 
 async def instances_of(collector: Collector, service: str) -> list[InstanceHealth]:
     """Return a service's instances, without sidecars."""
-    rows: list[InstanceHealth] = await rows_of(collector, "health.service", list[InstanceHealth], service=service)
+    rows = await rows_of(collector, "health.service", list[InstanceHealth], service=service)
     return [row for row in rows if row.service.kind != KIND_CONNECT_PROXY]
 
 

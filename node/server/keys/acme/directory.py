@@ -166,7 +166,7 @@ class Directory:
         contact = [f"mailto:{self._spec.email}"] if self._spec.email else []
         payload: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
         if (external := self._spec.external_account) is not None:
-            key = base64.urlsafe_b64decode(self._external_key + "==")
+            key = base64.urlsafe_b64decode(self._external_key, padded=False)
             header = {"kid": external.key_id, "url": url}
             payload["externalAccountBinding"] = sign_jws(transport.jwk, key, "HS256", header)
         try:

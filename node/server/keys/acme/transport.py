@@ -61,7 +61,7 @@ class Response:
 
 def base64url(data: bytes) -> str:
     """Encode without padding."""
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(data, padded=False).decode()
 
 
 def sign_jws(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> dict[str, str]:
