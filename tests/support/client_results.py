@@ -108,7 +108,9 @@ def _calls_of(api: _Recorder, owner: object, prefix: str, type_argument: str) ->
 def _call_with_examples(method: Callable[..., object]) -> object:
     parameters = inspect.signature(method).parameters.values()
     required = [item for item in parameters if item.default is item.empty]
-    return method(**{item.name: {"str": "x", "bytes": b""}.get(item.annotation, ()) for item in required})
+    return method(
+        **{item.name: {"str": "x", "str | None": "x", "bytes": b""}.get(item.annotation, ()) for item in required}
+    )
 
 
 def route_of(call: Call, routes: list[Route]) -> Route | None:
