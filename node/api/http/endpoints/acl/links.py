@@ -58,7 +58,8 @@ def _queries(what: str, links: Sequence[Link]) -> list[Query]:
 
 async def _names(ctx: Context, what: str, links: Sequence[Link]) -> dict[str, str]:
     """Return at least the names of those linked rows that exist, by ID."""
-    if len(links) > SINGLE_READS_MAX:
+    # Another datacenter shows a token without acl:read its own policies and roles only in the lists.
+    if len(links) > SINGLE_READS_MAX or (links and ctx.is_remote):
         return await (policy_names if what == POLICY else role_names)(ctx)
     rows = [(await ctx.backend.query(*query)).value for query in _queries(what, links)]
     return {row["ID"]: row["Name"] for row in rows if row is not None}
