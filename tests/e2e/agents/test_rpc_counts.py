@@ -127,6 +127,18 @@ async def test_each_operation_takes_its_rpcs_and_leaves_no_watch(site: Datacente
     assert {query.name for query, _ in cache._queries.values()} == {"acl.resolve"}
 
 
+async def test_the_leader_gets_no_entry_that_the_agent_can_refuse(site: Datacenter, calls: list[str]) -> None:
+    """It would parse the entry on its event loop, which takes 100 ms for a large one."""
+    operator = await _new_token(site)
+    stranger = await site.put("/v1/acl/token", {})
+    small = {"Kind": "service-resolver", "Name": "api"}
+    long_filter = {"Filter": " or ".join(["Service.Meta.version == 1"] * 40)}
+    too_large = small | {"Subsets": {f"v{number}": long_filter for number in range(100)}}
+    for token, body, reason in ((stranger, small, "permission-denied"), (operator, too_large, "bad-request")):
+        response = await site.request("PUT", "/v1/config", body, node=AGENT, token=token["SecretID"])
+        assert (response.headers["X-Lictor-Reason"], wire.APPLY in calls) == (reason, False)
+
+
 @pytest.mark.parametrize("change", ["delete the token", "empty its policy"])
 async def test_a_revocation_counts_once_the_agent_has_seen_a_later_write(
     site: Datacenter, change: str, monkeypatch: pytest.MonkeyPatch

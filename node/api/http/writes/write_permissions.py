@@ -11,6 +11,7 @@ from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL, require
 from node.api.http.writes.protocols import can_violate
 from node.backend.acl.commands import (
     STATIC_PERMISSIONS,
+    config_permission,
     list_permissions,
     reads_tree,
     required_permissions,
@@ -23,6 +24,7 @@ from node.backend.acl.tokens import Principal
 from node.backend.state_reads.read_ahead import Query
 from node.backend.state_reads.views import canonical
 from node.errors import Refused
+from raftstate.acl import WRITE
 from raftstate.entries.key_material import SECRET_FIELDS
 from raftstate.state import commands as c
 
@@ -63,7 +65,14 @@ def rules_for_leader(ctx: Context, request: web.Request, command: Any) -> bytes:
     principal = request.get(PRINCIPAL)
     if principal is None or principal.authorizer.allows_everything:
         return b""
+    if type(command) is c.SetConfigEntry and not _may_write_name(principal, command):
+        return b""  # the leader would parse the whole entry before it found that out
     return ctx.access.tokens.rules_of(principal)
+
+
+def _may_write_name(principal: Principal, command: c.SetConfigEntry) -> bool:
+    permission = config_permission(command.kind, command.name, WRITE)
+    return permission is None or permission.is_granted(principal.authorizer)
 
 
 def permission_queries(ctx: Context, request: web.Request, command: Any) -> list[Query]:
