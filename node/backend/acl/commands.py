@@ -13,6 +13,7 @@ from node.backend.acl.catalog_sync import is_plain, or_catalog_sync
 from node.backend.acl.permissions import BELOW, Permission, intention_permission, node_write, service_write
 from node.backend.acl.secret_keys import secret_permissions
 from node.backend.acl.stored_rows import StoredRows
+from node.backend.fairness.scheduler import batches
 from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.entries.checks import read_entry
@@ -395,11 +396,12 @@ async def txn_permissions(op: c.TxnOp, stored: StoredRows) -> list[Permission]:
 
 async def _batch(command: c.Batch, stored: StoredRows) -> list[Permission]:
     permissions: dict[Permission, None] = {}
-    for change in command.changes:
-        if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
-            permissions[Permission("acl", WRITE)] = None
-        else:
-            permissions |= dict.fromkeys(await required_permissions(change.command, stored))
+    async for changes in batches(command.changes):  # on the leader, the reads never yield to other work
+        for change in changes:
+            if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
+                permissions[Permission("acl", WRITE)] = None
+            else:
+                permissions |= dict.fromkeys(await required_permissions(change.command, stored))
     return list(permissions)
 
 

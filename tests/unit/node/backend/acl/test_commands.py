@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -12,6 +13,7 @@ from node.backend.acl.commands import reads_tree, required_permissions
 from node.backend.acl.reading import FilteredBackend, Reader
 from node.backend.acl.stored_rows import LocalRows, StoredRows
 from node.backend.acl.tokens import hash_secret, principal_of
+from node.backend.fairness.scheduler import BATCH_ROWS
 from raftstate.acl import WRITE
 from raftstate.acl.rules import access_keyword
 from raftstate.model.rows.acl import (
@@ -99,6 +101,15 @@ async def test_a_write_needs_the_permissions_for_all_that_it_creates_or_replaces
     backend = await stored_state()
     for command, expected in NEEDS:
         await assert_needs(backend, command, expected)
+
+
+async def test_other_work_runs_while_a_large_batch_is_authorized() -> None:
+    names = [f"service-{number}" for number in range(3 * BATCH_ROWS)]
+    batch = c.Batch(tuple(c.BatchChange(c.DeleteConfigEntry("service-resolver", name), None) for name in names))
+    other_work = asyncio.create_task(asyncio.sleep(0))
+    needed = await required_permissions(batch, StoredRows(AsyncMock(return_value=[])))
+    assert other_work.done()
+    assert [item.name for item in needed] == names
 
 
 async def test_a_write_in_another_spelling_needs_the_stored_spelling_too(monkeypatch: pytest.MonkeyPatch) -> None:
