@@ -113,13 +113,14 @@ class Diagnosis:
 
     evidence: Evidence
 
-    def steps(self) -> Iterator[None]:
-        """Compute `problems` in short steps. Otherwise that takes one, of 0.5 s with a thousand failing services."""
+    def steps(self, *, with_problems: bool = True) -> Iterator[None]:
+        """Compute `findings` and `problems` in short steps. At once, a thousand failing services take 0.5 s."""
         for statuses in self.evidence.statuses.values():
             yield from statuses.steps()
         yield from self._findings.steps()
         yield from self._groups.steps()
-        yield from self._problems.steps()
+        if with_problems:
+            yield from self._problems.steps()
 
     @cached_property
     def _findings(self) -> Stage[Finding]:

@@ -73,11 +73,11 @@ async def explain_calls(
     evidence, _ = await collect_mesh(collector, no_leader, on_path=sorted(path.called_services))
     callers = proxies_of(evidence, [caller for caller in path.callers if caller.is_running])
     probes = {} if first else await collector.probe_upstreams(callers, path.destination)
-    diagnosis = await diagnose(replace(evidence, upstream_probes=probes))
+    diagnosis = await diagnose(replace(evidence, upstream_probes=probes), with_problems=False)
     answer = explain(diagnosis, path)
     if answer.reason.cause == "errors" and evidence.is_complete:  # the cause may be further upstream
         evidence = await with_probes(collector, evidence)
-        answer = explain(await diagnose(evidence), path)
+        answer = explain(await diagnose(evidence, with_problems=False), path)
     return await _with_external_authz(collector, diagnosis, answer)
 
 
@@ -108,7 +108,7 @@ class IngressInquiry:
         """Wait for current reports, and diagnose the mesh."""
         await collector.view.refresh()
         evidence, _ = await collect_mesh(collector, probe=True)
-        return cls(collector, await diagnose(evidence))
+        return cls(collector, await diagnose(evidence, with_problems=False))
 
     @cached_property
     def states(self) -> Mapping[str, ObjectState]:

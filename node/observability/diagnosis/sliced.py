@@ -7,9 +7,9 @@ from node.observability.diagnosis.engine import Diagnosis
 from node.observability.diagnosis.evidence import Evidence
 
 
-async def diagnose(evidence: Evidence) -> Diagnosis:
-    """Run the rules, taking turns with other requests."""
+async def diagnose(evidence: Evidence, *, with_problems: bool = True) -> Diagnosis:
+    """Run the rules, taking turns with other requests. ``with_problems``: whether the caller will list them."""
     diagnosis = Diagnosis(evidence)
-    for _ in diagnosis.steps():
+    for _ in diagnosis.steps(with_problems=with_problems):
         await pause()
     return diagnosis

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.catalog.cluster import CLOCK_SKEW
+from node.observability.diagnosis.catalog.names import INTENTION_NAMES_INSTANCE, OTHER_SPELLING_APPLIES, SERVICE_TWINS
 from node.observability.diagnosis.declared import LISTENER, object_id
 from node.observability.diagnosis.engine import Diagnosis, trace
 from node.observability.diagnosis.evidence import Decision, Evidence
@@ -21,7 +22,6 @@ from node.observability.diagnosis.path import Path
 from node.observability.diagnosis.rules import paths as rules
 from node.observability.diagnosis.rules.calls import ejection, request_tests
 from node.observability.diagnosis.rules.gateways import cut_off_gateways
-from node.observability.diagnosis.rules.names import instance_ids, other_spellings
 from node.observability.diagnosis.rules.processes import processes, with_process
 from node.observability.diagnosis.rules.streaks import concerns, streak_findings
 from node.observability.diagnosis.rules.targets import dialed_pods, dropped_datagrams
@@ -38,6 +38,7 @@ from raftstate.model.values.wording import describe_ports
 
 PATH_REMEDY = "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
 """What ``lictor why`` advises if the only other remedy is to run it."""
+_MISLEADING_NAMES = (SERVICE_TWINS, OTHER_SPELLING_APPLIES, INTENTION_NAMES_INSTANCE)
 
 
 @dataclass(frozen=True)
@@ -65,8 +66,8 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
         if item.subject.node in nodes and item.subject.service in services
     )
     keys = set(map(name_key, services))
-    for rule in (other_spellings, instance_ids):
-        found += (item for item in rule(diagnosis.evidence) if name_key(item.subject.service) in keys)
+    about_names = (item for item in diagnosis.findings if item.code in _MISLEADING_NAMES)
+    found += (item for item in about_names if name_key(item.subject.service) in keys)
     found += path.empty_subsets.values()  # a failover may hide them
     answer = _explain(diagnosis, _with_reports(diagnosis, path))
     if answer.reason.cause != NOTHING:  # otherwise its text names them
