@@ -52,6 +52,8 @@ class AgentOptions(msgspec.Struct):
     """The plaintext xDS port for this host's Envoys; 0 disables it."""
     grpc_tls_port: int = 0
     """The xDS port with TLS."""
+    grpc_tls_verifies_clients: bool = False
+    """Whether that port requires a client certificate."""
     default_allow: bool = False
     """Whether a call that no intention matches is allowed (``default_intention_policy``)."""
     enable_script_checks: bool = False

@@ -229,6 +229,8 @@ def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None
         )
     if node.https_client_ca_file and not node.https_port:
         table.add_error("https_client_ca_file", "needs an https_port")
+    if node.grpc_tls_client_ca_file and not node.grpc_tls_port:
+        table.add_error("grpc_tls_client_ca_file", "needs a grpc_tls_port")
     if node.container_address:
         _check_container_address(node, table)
     if node.api_open_to_network:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from node.api.envoy.lazy_listener import LazyXdsListener
 from node.backend.acl.access_control import AccessControl, without_acls
 from node.backend.acl.agent_tokens import AgentTokens
 from node.backend.acl.tokens import TokenResolver, hash_secret, using_token
@@ -126,3 +127,26 @@ async def test_an_envoy_that_connects_as_a_gateway_is_told_what_to_run(tmp_path:
         finally:
             await channel.close()
             await server.stop()
+
+
+async def test_the_port_behind_the_listener_does_not_bypass_client_certificates(tmp_path: Path) -> None:
+    from node.api.envoy import messages
+    from node.api.envoy.server import XdsServer
+
+    async with guarded(tmp_path) as node:
+
+        async def create_server() -> XdsServer:
+            return XdsServer(node.agent, is_relayed=listener.is_relayed)
+
+        async def code_at(port: int) -> Any:
+            async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+                first = messages.DeltaRequest(type_url=CLUSTERS)
+                first.node.id = "unknown"
+                return await asyncio.wait_for(delta_of(channel)(iter([first])).code(), PATIENCE_S)
+
+        listener = LazyXdsListener(create_server)
+        try:
+            assert await code_at(await listener.start("127.0.0.1", 0)) == grpc.StatusCode.NOT_FOUND
+            assert await code_at(listener._server_port) == grpc.StatusCode.UNAUTHENTICATED
+        finally:
+            await listener.stop()

@@ -100,6 +100,16 @@ def grpc_ca(args: Args) -> str:
         raise CliError(f"-grpc-ca-file cannot be read: {error}") from None
 
 
+def _client_files(api: ApiClient) -> tuple[str, str] | None:
+    """Return the API's client certificate and key, if the agent's xDS over TLS requires one."""
+    agent = api.agent.info().find(absent=(403,))  # with ACLs that deny by default, a token is enough
+    if agent is None or not agent.get("xDS", {}).get("VerifyIncoming"):
+        return None
+    if not (api.tls.cert_file and api.tls.key_file):
+        raise CliError("the agent requires a client certificate for xDS over TLS: set -client-cert and -client-key")
+    return os.path.abspath(api.tls.cert_file), os.path.abspath(api.tls.key_file)
+
+
 def grpc_address(api: ApiClient, flag_value: str, *, tls: bool = False) -> tuple[str, int] | str:
     """Return the agent's xDS address: host and port, or the path of a Unix socket.
 
@@ -370,6 +380,7 @@ def envoy(args: Args) -> int:
     # A printed bootstrap may be for a container or another user, who cannot reach the socket.
     xds_path = "" if print_only or ca_pem or args.text("grpc-addr") else reachable_xds_socket(api)
     agent = xds_path or grpc_address(api, args.text("grpc-addr"), tls=bool(ca_pem))
+    client_files = _client_files(api) if ca_pem else None
     if args.boolean("no-central-config"):
         config = settings_of(registration["Proxy"]["Config"])
     else:
@@ -385,7 +396,9 @@ def envoy(args: Args) -> int:
     admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
     _warn_of_ignored_keys(registration, config)
     datacenter = api.agent.service(registration["Proxy"]["DestinationServiceID"]).fetch().get("Datacenter", "")
-    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem, datacenter, args.rest)
+    envoy_config = bootstrap(
+        registration, agent, admin, api.token, config, metrics, ca_pem, datacenter, args.rest, client_files
+    )
     if print_only:
         print(json.dumps(envoy_config, indent=2))
         return 0

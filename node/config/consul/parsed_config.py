@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.config.consul.keys import KEYS, KINDS, NO_CLIENT_CERTIFICATES, OLD_NAMES, OPEN_TABLES, TABLES
+from node.config.consul.keys import KEYS, KINDS, OLD_NAMES, OPEN_TABLES, TABLES
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.suggestions import most_similar
 
@@ -105,9 +105,6 @@ def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None
             "HTTPS does not require client certificates, because verify_incoming_https is false. Up to Consul 1.11, "
             "verify_incoming took precedence: to keep that, remove verify_incoming_https"
         )
-    inherits_verify = parsed.boolean("tls.defaults.verify_incoming") and GRPC_VERIFY_KEY not in flat
-    if inherits_verify and parsed.integer("ports.grpc_tls") > 0:
-        parsed.ignore("tls.defaults.verify_incoming (for gRPC)", NO_CLIENT_CERTIFICATES)
 
 
 def _flatten(table: Mapping[str, Any], prefix: str, parsed: ParsedConfig) -> Iterator[tuple[str, Any]]:

@@ -107,7 +107,7 @@ class _Translation:
         issued_by_node_ca = self._https()
         self._peering_port()
         self._grpc_tls()
-        self._reject_open_xds()
+        self._xds_client_certificates()
         for target, origin, version in read_tls_versions(parsed):
             self._set(target, origin, version)
         self._acls()
@@ -493,19 +493,45 @@ class _Translation:
         if unused_keys := [key for key in keys if key in self._parsed.values]:
             self._parsed.notes.setdefault(reason, []).extend(unused_keys)
 
-    def _reject_open_xds(self) -> None:
-        """Reject a configuration in which only client certificates protect xDS, because Lictor asks for none."""
-        key = self._parsed.grpc_verify_key
-        ports = ["ports.grpc_tls"] if self._tables["node"].get("grpc_tls_port") else []
-        if key == GRPC_VERIFY_KEY and self._port("grpc", 0):  # up to Consul 1.13, this port has TLS
-            ports.append("ports.grpc")
-        if key and ports and not self._parsed.denies_by_default():
-            self._parsed.add_error(
-                key,
-                "Lictor does not ask xDS clients for a certificate, so any local program could get the private key "
-                f"of any service. Enable ACLs with acl.default_policy = deny, or set {' and '.join(ports)} to -1. "
-                f"To accept the risk, set {GRPC_VERIFY_KEY} = false",
+    def _xds_client_certificates(self) -> None:
+        """Apply ``verify_incoming`` to xDS, unless ACLs protect it. Most Envoys have a token, but no certificate."""
+        parsed = self._parsed
+        key = parsed.grpc_verify_key
+        has_tls_port = bool(self._tables["node"].get("grpc_tls_port"))
+        if key and has_tls_port and not parsed.denies_by_default():
+            self._set_xds_client_ca(key)
+        elif has_tls_port and (key or parsed.boolean(parsed.tls_key("verify_incoming", "grpc"))):
+            name = key if key == GRPC_VERIFY_KEY else "tls.defaults.verify_incoming (for gRPC)"
+            parsed.ignore(name, "xDS clients are not asked for a certificate; they authenticate with an ACL token")
+        if key == GRPC_VERIFY_KEY:
+            self._check_plaintext_xds(has_tls_port=has_tls_port)
+
+    def _set_xds_client_ca(self, verify_key: str) -> None:
+        parsed = self._parsed
+        if ca_key := parsed.tls_key("ca_file", "grpc") or parsed.tls_key("ca_path", "grpc"):
+            self._set("node.grpc_tls_client_ca_file", ca_key, self._path(ca_key))
+        else:
+            parsed.add_error(verify_key, "needs tls.grpc.ca_file, the CA that signs client certificates")
+
+    def _check_plaintext_xds(self, *, has_tls_port: bool) -> None:
+        """Up to Consul 1.13, ``ports.grpc`` has TLS. So its users may rely on `GRPC_VERIFY_KEY` there."""
+        parsed = self._parsed
+        is_open = bool(self._port("grpc", 0))
+        if is_open and not parsed.boolean("acl.enabled"):
+            parsed.add_error(
+                GRPC_VERIFY_KEY,
+                "ports.grpc is plaintext, so any local program could get the private key of any service there. Set "
+                "it to -1 and use ports.grpc_tls, or enable ACLs with acl.default_policy = deny. To accept the risk, "
+                f"set {GRPC_VERIFY_KEY} = false",
             )
+        elif is_open and not parsed.denies_by_default():
+            parsed.ignore(
+                f"{GRPC_VERIFY_KEY} (for ports.grpc)",
+                "that port is plaintext, and ACLs allow by default, so any local program may get the private key of "
+                "any service there. Set it to -1, and use ports.grpc_tls",
+            )
+        elif not has_tls_port:
+            parsed.ignore(GRPC_VERIFY_KEY, "xDS is not served over TLS")
 
     # Access, limits, logs
 

@@ -39,6 +39,7 @@ def agent_options(
         api_on_loopback=_is_api_on_loopback(config, node),
         grpc_port=node.grpc_port if xds_available() else 0,
         grpc_tls_port=node.grpc_tls_port if xds_available() else 0,
+        grpc_tls_verifies_clients=bool(node.grpc_tls_client_ca_file),
         default_allow=config.default_intention_policy == "allow",
         enable_script_checks=node.enable_script_checks,
         external_checks=node.external_checks,

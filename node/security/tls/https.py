@@ -65,27 +65,33 @@ def _has_saved_pair(node: NodeConfig) -> bool:
 def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = AlertingTls
     context.minimum_version = _VERSIONS[node.https_tls_min_version]
     if has_https_certificate(node):
         https_key_pair(node).load_into(context)
     if node.https_client_ca_file:
-        try:
-            trust_file(context, node.https_client_ca_file)
-        except PkiError as error:
-            raise PkiError(f"https_client_ca_file of {node.name}: {error}") from None
-        context.verify_mode = ssl.CERT_REQUIRED
+        _require_client_certificate(context, node.https_client_ca_file, f"https_client_ca_file of {node.name}")
     return context
 
 
 def grpc_context(node: NodeConfig) -> ssl.SSLContext:
-    """Return the TLS context for xDS. Envoy authenticates with a token, not a certificate. Raises PkiError."""
+    """Return the TLS context for xDS. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = _VERSIONS[node.grpc_tls_min_version]
     context.set_alpn_protocols(["h2"])
     if has_certificate(node):
         grpc_key_pair(node).load_into(context)
+    if node.grpc_tls_client_ca_file:
+        _require_client_certificate(context, node.grpc_tls_client_ca_file, f"grpc_tls_client_ca_file of {node.name}")
     return context
+
+
+def _require_client_certificate(context: ssl.SSLContext, ca_file: str, setting: str) -> None:
+    try:
+        trust_file(context, ca_file)
+    except PkiError as error:
+        raise PkiError(f"{setting}: {error}") from None
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.sslobject_class = AlertingTls
 
 
 def check_https_files(config: ClusterConfig) -> None:

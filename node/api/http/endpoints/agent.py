@@ -173,6 +173,8 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "Ports": {"Plaintext": options.grpc_port, "TLS": options.grpc_tls_port},
         },
     }
+    if options.grpc_tls_verifies_clients:
+        body["xDS"]["VerifyIncoming"] = True
     return json_response(body, headers={KNOWN_LEADER_HEADER: str(ctx.backend.contact().known_leader).lower()})
 
 

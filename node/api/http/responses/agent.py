@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from node.api.http.responses.common import Empty
 from raftstate.model.wire import Wire
@@ -130,6 +130,8 @@ class XdsRow(TypedDict):
     SupportedProxies: dict[str, list[str]]
     Port: int
     Ports: XdsPorts
+    VerifyIncoming: NotRequired[bool]
+    """Set if the TLS port requires a client certificate (Lictor extension)."""
 
 
 class AgentSelf(TypedDict):

@@ -10,6 +10,8 @@ from node.config.consul.keys import KEYS, RULES
 from node.config.consul.translate import InvalidConsulConfig
 from tests.support.consul.agent_files import agent_of
 
+FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
+
 
 @pytest.mark.parametrize(
     ("config", "key"),
@@ -20,7 +22,10 @@ from tests.support.consul.agent_files import agent_of
         ({"acl": {"default_policy": "deny"}}, "acl.default_policy"),
         ({"acl_token": "a", "acl": {"tokens": {"default": "b"}}}, "acl_token"),
         ({"tls": {"grpc": {"verify_incoming": True}}, "ports": {"grpc": -1}}, "tls.grpc.verify_incoming"),
-        ({"verify_incoming": True, "ports": {"grpc_tls": 8503}}, "tls.defaults.verify_incoming (for gRPC)"),
+        (
+            {"verify_incoming": True, "ports": {"grpc_tls": 8503}, "tls": {"grpc": FILES}},
+            "tls.defaults.verify_incoming (for gRPC)",
+        ),
         ({"connect": {"enabled": False}}, "connect.enabled"),
         ({"ui": False}, "ui_config.enabled"),
     ],
@@ -31,7 +36,6 @@ def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: st
 
 
 VERIFIES = {"verify_incoming": True}
-FILES = {"cert_file": "/c.pem", "key_file": "/k.pem"}
 TLS_PORT = {"ports": {"grpc": -1, "grpc_tls": 8503}}
 
 
@@ -42,15 +46,22 @@ TLS_PORT = {"ports": {"grpc": -1, "grpc_tls": 8503}}
         TLS_PORT | {"tls": {"defaults": FILES | VERIFIES}},
         TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "verify_incoming": False},
         TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "acl": {"enabled": True, "default_policy": "allow"}},
-        {"ports": {"grpc": 8502}, "tls": {"grpc": VERIFIES}},
     ],
 )
-def test_xds_that_only_client_certificates_would_protect_is_an_error(config: dict[str, Any]) -> None:
-    with pytest.raises(
-        InvalidConsulConfig, match="verify_incoming: Lictor does not ask xDS clients for a certificate"
-    ):
+def test_xds_requires_client_certificates_unless_acls_deny(config: dict[str, Any]) -> None:
+    assert agent_of(config, dev=True).tables["node"]["grpc_tls_client_ca_file"] == "/ca.pem"
+    with_acls = agent_of(config | {"acl": {"enabled": True, "default_policy": "deny"}}, dev=True)
+    assert "grpc_tls_client_ca_file" not in with_acls.tables["node"]
+    assert any("verify_incoming" in warning for warning in with_acls.warnings)
+
+
+def test_plaintext_xds_that_only_client_certificates_would_protect_is_an_error() -> None:
+    config = {"ports": {"grpc": 8502}, "tls": {"grpc": VERIFIES}}
+    with pytest.raises(InvalidConsulConfig, match=r"verify_incoming: ports\.grpc is plaintext"):
         agent_of(config, dev=True)
-    assert agent_of(config | {"acl": {"enabled": True, "default_policy": "deny"}}, dev=True).warnings
+    for policy in ("allow", "deny"):
+        warnings = agent_of(config | {"acl": {"enabled": True, "default_policy": policy}}, dev=True).warnings
+        assert any(warning.startswith("tls.grpc.verify_incoming") for warning in warnings)
 
 
 @pytest.mark.parametrize(
@@ -63,7 +74,7 @@ def test_xds_that_only_client_certificates_would_protect_is_an_error(config: dic
     ],
 )
 def test_xds_that_consul_leaves_open_or_that_is_not_served_needs_no_acls(config: dict[str, Any]) -> None:
-    assert agent_of(config, dev=True).node
+    assert "grpc_tls_client_ca_file" not in agent_of(config, dev=True).tables["node"]
 
 
 def test_values_that_match_existing_behaviour_get_no_warning() -> None:
