@@ -981,6 +981,7 @@ class ImportStart(TypedDict):
     RestoredIndex: int
     WasPromoted: bool
     IsMarked: bool
+    OverwrittenIndex: NotRequired[int]
 
 
 class ImportedServiceRow(TypedDict):
@@ -2466,3 +2467,4 @@ class XdsRow(TypedDict):
     Port: NotRequired[int]
     Ports: NotRequired[XdsPorts]
     SupportedProxies: dict[str, list[str]]
+    VerifyIncoming: NotRequired[bool]

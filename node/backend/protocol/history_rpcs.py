@@ -377,6 +377,8 @@ class ImportStart(Wire, frozen=True):
     """Whether a promotion has chosen the primary, so that another datacenter may have the earlier history."""
     is_marked: bool = False
     """Whether ``index`` is stored in the replicated state."""
+    overwritten_index: int = 0
+    """That of the last import with ``-overwrite``; 0 if there was none since the last promotion."""
 
 
 class GetImportStart(OperatorRpc[ImportStart], frozen=True):
@@ -390,7 +392,7 @@ class MarkImportStart(OperatorRpc[ImportStart], frozen=True):
 
     spec = Spec("history.mark_import_start", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, True, SLOW_S)
     overwrites: bool = False
-    """Whether the import overwrites all changes. It then counts as the first one, if the history cannot tell."""
+    """Whether the import overwrites all changes, which is recorded too."""
 
 
 class Coverage(msgspec.Struct, frozen=True):

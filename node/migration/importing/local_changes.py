@@ -38,6 +38,7 @@ class _Start(NamedTuple):
     import_index: int = 0
     unknown_until: int = 0
     """Up to this index, the history does not explain the present state, although it may have no gap."""
+    overwritten_index: int = 0
 
 
 class _Write(NamedTuple):
@@ -103,7 +104,7 @@ def _judge(api: ApiClient, changes: Sequence[Change], is_new: Callable[[RowKey],
     for change, names in zip(changes, objects, strict=True):
         row = change.row
         start = global_start if _is_global(row) else local_start
-        reasons = {_reason(row, name, pasts[name], start) for name in names}
+        reasons = {_reason(change, name, pasts[name], start) for name in names}
         replaces_nothing = change.before is None and is_new(key_of(row))
         if _CHANGED in reasons:
             yield Skipped(row.kind, row.name, _CHANGED, failed=True)
@@ -116,9 +117,9 @@ def _read_starts(api: ApiClient) -> tuple[_Start, _Start]:
     found = api.history.import_start().find(absent=(_NOT_FOUND, _NO_HISTORY))
     if found is None:  # 0.14.0 has no marker, so every write that was not an import's counts
         return _Start(), _Start()
-    start = _Start(found["Index"], found["RestoredIndex"])
+    start = _Start(found["Index"], found["RestoredIndex"], found["OverwrittenIndex"])
     if found["WasPromoted"]:  # the history of the former primary is missing here
-        return start, _Start(0, max(start.unknown_until, 1))
+        return start, _Start(0, max(start.unknown_until, 1), start.overwritten_index)
     return start, start
 
 
@@ -139,17 +140,29 @@ def _objects_of(change: Change) -> Iterator[str]:
                 yield f"{h.SERVICE}/{(before.get(id) or after[id])['Service']}"
 
 
-def _reason(row: Row, name: str, past: _Past, start: _Start) -> str:
+def _reason(change: Change, name: str, past: _Past, start: _Start) -> str:
     """Return why an object must be kept; empty if the import may write it."""
     is_instance = name.startswith(f"{h.SERVICE}/")
     known_after = max(past.missing_until, start.unknown_until)
-    last = next((write for write in past.writes if not is_instance or write.node == row.name), None)
+    last = next((write for write in past.writes if not is_instance or write.node == change.row.name), None)
     if last is not None and last.is_import and last.log_index >= known_after:
         return ""
     # An instance counts even if it is older than the first import, which would remove it from its node.
     if last is not None and not last.is_import and (last.log_index > start.import_index or is_instance):
         return _CHANGED
+    if known_after <= start.overwritten_index and _was_overwritten(change):
+        return ""
     return "" if known_after <= start.import_index else _UNKNOWN
+
+
+def _was_overwritten(change: Change) -> bool:
+    """Whether an import with ``-overwrite`` has left no local change in an object.
+
+    It leaves alone what only this cluster has. The old cluster may have got an object of that name since.
+    """
+    if change.before is None:
+        return True
+    return change.after is not None and bool(change.after.id) and change.after.id == change.before.id
 
 
 def _read_pasts(api: ApiClient, objects: set[str]) -> dict[str, _Past]:

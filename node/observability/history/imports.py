@@ -18,11 +18,13 @@ from node.observability.history.recorder import Recorder
 from node.observability.history.scan import scan
 from node.observability.history.selection import needles_of
 from raftstate.model.rows.kv import INTERNAL_PREFIX
-from raftstate.state.commands import KVCas
+from raftstate.state.commands import KVCas, KVSet
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.store import Store
 
 MARKER_KEY = INTERNAL_PREFIX + "first-import"
+OVERWRITE_KEY = INTERNAL_PREFIX + "last-overwriting-import"
+"""Its flags hold the number of promotions at that time."""
 
 
 def marker_command(index: int) -> KVCas:
@@ -30,24 +32,33 @@ def marker_command(index: int) -> KVCas:
     return KVCas(MARKER_KEY, str(index).encode(), 0)
 
 
-async def import_start(recorder: Recorder, store: Store, *, assumes_no_earlier: bool = False) -> ImportStart:
-    """See `GetImportStart`. Raises NodeError.
+def overwrite_command(store: Store) -> KVSet:
+    """Return the write that records an import with ``-overwrite``."""
+    return KVSet(OVERWRITE_KEY, str(store.index).encode(), flags=_promotions(store))
 
-    ``assumes_no_earlier``: assume that no import was made before the history's last gap or restore.
-    """
+
+def _promotions(store: Store) -> int:
+    return 0 if (state := replication_state(store)) is None else state.primary.epoch
+
+
+def _overwritten_index(store: Store) -> int:
+    entry = store.kv.rows.get(OVERWRITE_KEY)
+    return int(entry.value or b"0") if entry is not None and entry.flags == _promotions(store) else 0
+
+
+async def import_start(recorder: Recorder, store: Store) -> ImportStart:
+    """See `GetImportStart`. Raises NodeError."""
     present = store.index
-    state = replication_state(store)
-    was_promoted = state is not None and state.primary.epoch > 0
-    start = ImportStart(0, await _last_restore(recorder), was_promoted)
+    restored_index = await _last_restore(recorder)
+    start = ImportStart(0, restored_index, _promotions(store) > 0, overwritten_index=_overwritten_index(store))
     if (marker := store.kv.rows.get(MARKER_KEY)) is not None:
         return replace(start, index=int(marker.value or b"0"), is_marked=True)
     coverage = await recorder.use(Archive.coverage)
     gaps = (*coverage.gaps, *coverage.evicted.values())
-    complete_after = max([start.restored_index, *(gap.last_index for gap in gaps)])
-    if complete_after and not assumes_no_earlier:
+    if restored_index or any(gap.last_index for gap in gaps):
         return start
     try:
-        return replace(start, index=await _first_import(recorder, complete_after) or present)
+        return replace(start, index=await _first_import(recorder) or present)
     except Refused:  # the history is too large to search
         return start
 
@@ -60,10 +71,10 @@ async def _last_restore(recorder: Recorder) -> int:
     return 0
 
 
-async def _first_import(recorder: Recorder, after_index: int) -> int:
+async def _first_import(recorder: Recorder) -> int:
     """Return the index of the first write of an import or a migration; 0 if there is none. Raises Refused."""
     first = 0
-    async for _, record in scan(recorder, after_index=after_index, deadline=time.monotonic() + SEARCH_S_MAX):
+    async for _, record in scan(recorder, deadline=time.monotonic() + SEARCH_S_MAX):
         if record.is_import or any(change.cause == h.IMPORTED for change in record.changes):
             first = record.index
     return first

@@ -151,7 +151,24 @@ async def test_nothing_is_changed_or_recreated_where_the_history_is_too_short(
         assert await both.run(fails=True) == (set(), different)
     assert await both.run("-overwrite") == (different, set())
     await both.old.put(INTENTION, {"Action": "deny"})
-    assert await both.run() == ({"web => api"}, set())
+    await both.old.put(intention("new"), {"Action": "deny"})
+    assert await both.run() == ({"web => api", "new => api"}, set())
+    await both.expire_history()
+    await both.old.put(intention("newer"), {"Action": "deny"})
+    assert await both.run(fails=True) == (set(), {"newer => api"})
+
+
+@pytest.mark.parametrize("has_marker", [True, False])
+async def test_overwrite_does_not_expose_what_only_this_cluster_has(both: Clusters, has_marker: bool) -> None:
+    await both.run()
+    for source in ("cron", "job"):
+        await both.new.put(intention(source), {"Action": "deny"})
+    if not has_marker:
+        await both.forget_marker()
+    await both.expire_history()
+    await both.run("-overwrite")
+    await both.old.put(intention("cron"), {"Action": "allow"})
+    assert await both.run("-prune", fails=True) == (set(), {"cron => api", "job => api"})
 
 
 async def test_a_running_watch_imports_new_objects_without_the_history(both: Clusters) -> None:

@@ -148,7 +148,7 @@ async def import_start(ctx: Context, request: web.Request) -> web.StreamResponse
 
 @routes.add("PUT", "/v1/history/import", access=OPERATOR_WRITE, response=rpcs.ImportStart)
 async def mark_import_start(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Record that index before an import. With ``?overwrite``, record it even if the history is incomplete."""
+    """Record that index before an import. With ``?overwrite``, also record that it overwrites all changes."""
     _require_only(request, "overwrite")
     return json_response(await call_operator(ctx.unfiltered, rpcs.MarkImportStart(_switch(request, "overwrite"))))
 
