@@ -11,20 +11,20 @@ from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ExternalCas
 from raftstate.state.step import Step
 from raftstate.state.store import Store
-from raftstate.state.table import Table, copy_rows
+from raftstate.state.table import Table, copy_rows, in_order
 
 ROOT_LEAK = ("root-leak",)
 
 
 class RootLeaks(Table[str, RootLeak]):
-    """One row or none."""
+    """By trust domain, because a cluster can restore a backup of another one, and then its own again."""
 
-    name, row_type, keyed_by, since_level = "root-leak", RootLeak, "", 11
+    name, row_type, keyed_by, since_level = "root-leak", RootLeak, "trust_domain", 11
 
 
 def root_leak(store: Store) -> RootLeak | None:
     """Return the latest replacement, finished or not."""
-    return store.of(RootLeaks).rows.get("")
+    return store.of(RootLeaks).rows.get(trust_domain_of(store))
 
 
 def replace_roots(step: Step, command: ReplaceLeakedRoots) -> bool:
@@ -35,7 +35,8 @@ def replace_roots(step: Step, command: ReplaceLeakedRoots) -> bool:
     add_ca_root(step, replace(command.new_root, make_active=True))
     number = 1 if (previous := root_leak(step.store)) is None else previous.number + 1
     root_ids = tuple(root.id for root in leaked if root.id != command.new_root.root.id)
-    step.put(step.store.of(RootLeaks), RootLeak(number, root_ids, is_forced=command.is_forced), ROOT_LEAK)
+    leak = RootLeak(number, root_ids, is_forced=command.is_forced, trust_domain=trust_domain_of(step.store))
+    step.put(step.store.of(RootLeaks), leak, ROOT_LEAK)
     return True
 
 
@@ -57,14 +58,14 @@ def keep_replaced_roots(step: Step, replaced: Store) -> None:
     All of that backup's roots count as leaked, also those that were retired earlier.
     """
     restored = step.store
-    leak, saved = root_leak(replaced), root_leak(restored)
-    if leak is None or trust_domain_of(restored) not in ("", trust_domain_of(replaced)):
-        return
-    if saved is not None and saved.number > leak.number:
-        return
-    copy_rows(replaced.of(RootLeaks), restored.of(RootLeaks))
-    step.touch(*ROOT_LEAK)
-    if saved is not None and saved.root_ids == leak.root_ids and saved.step != RENEWING:
+    keeps_roots = trust_domain_of(restored) in ("", trust_domain_of(replaced)) and predates_leak(restored, replaced)
+    leaks = restored.of(RootLeaks)
+    for leak in in_order(replaced.of(RootLeaks).rows):
+        saved = leaks.rows.get(leak.trust_domain)
+        if saved is None or saved.number <= leak.number:
+            leaks.put(leak.trust_domain, leak)
+        step.touch(*ROOT_LEAK)
+    if not keeps_roots:
         return
     if not trust_domain_of(restored):
         copy_rows(replaced.ca_config, restored.ca_config)
@@ -73,6 +74,16 @@ def keep_replaced_roots(step: Step, replaced: Store) -> None:
     copy_rows(replaced.of(ExternalCas), restored.of(ExternalCas))
     for key in ("ca-roots", "ca-keys", "ca-config"):
         step.touch(key)
+
+
+def predates_leak(backup: Store, current: Store) -> bool:
+    """Whether a backup was taken before roots were retired that the current state knows as leaked."""
+    leak = current.of(RootLeaks).rows.get(trust_domain_of(backup) or trust_domain_of(current))
+    if leak is None:
+        return False
+    if (saved := root_leak(backup)) is None:
+        return True
+    return saved.number <= leak.number and (saved.root_ids != leak.root_ids or saved.step == RENEWING)
 
 
 def pending_step(store: Store) -> ReadResult:

@@ -281,14 +281,15 @@ class SidecarStreams:
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         if ack.open_calls is not None:
             self.call_counter.record(sidecar_id, pid, ack.open_calls)
+        enforced_version = 0 if ack.has_old_tls else ack.version
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.owner.pid != pid:
             if (feed := self._draining_processes.get((sidecar_id, pid))) is not None:
                 feed.omits_versions = not ack.version
-                feed.record_applied(ack.version)
+                feed.record_applied(enforced_version)
             return False
         if not sidecar.owner.is_envoy:  # its stream waits for its drain
-            sidecar.feed.record_applied(ack.version)
+            sidecar.feed.record_applied(enforced_version)
         sidecar.acked_at = asyncio.get_running_loop().time()
         if ack.version > sidecar.applied or sidecar.feed.is_current(sidecar.applied):
             sidecar.followed_at = sidecar.acked_at

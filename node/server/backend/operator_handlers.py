@@ -32,6 +32,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.replica.types import RaftStatus
 from raftstate.state.certificate_authority import active_root, external_ca, trust_domain_of
+from raftstate.state.leaked_roots import predates_leak
 from raftstate.state.machine import StateMachine
 from raftstate.state.snapshot import Restorer
 from raftstate.state.store import Store
@@ -328,6 +329,7 @@ class OperatorHandlers:
                 self._level.admit_backup(restorer.store, outdated)
                 if not foreign:
                     self._reject_foreign_snapshot(restorer.store)
+                _reject_leaked_roots(restorer.store, machine.store)
                 try:
                     self._authority.check_usable(restorer.store)
                 except SealError as error:
@@ -383,3 +385,15 @@ class OperatorHandlers:
 def _external_signer(store: Store) -> ExternalSigner:
     root = active_root(store)
     return external_signer(external_ca(store).provider, root.external_chain if root else "")
+
+
+def _reject_leaked_roots(backup: Store, current: Store) -> None:
+    """Raise Refused if a restore would bring back leaked roots. In their own trust domain, it keeps the new ones."""
+    if trust_domain_of(backup) not in ("", trust_domain_of(current)) and predates_leak(backup, current):
+        raise Refused(
+            "this snapshot's mesh roots have leaked, and this cluster has lost their replacement by restoring a "
+            "foreign snapshot. First restore a snapshot from after `lictor ca rotate -leaked`, and then this one. "
+            "Without one, rebuild the servers from this one, and run that command again",
+            reason="leaked-roots",
+            http_status=409,
+        )

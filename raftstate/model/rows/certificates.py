@@ -62,6 +62,7 @@ class RootLeak(Row, frozen=True):
     step: str = RENEWING
     is_forced: bool = False
     """Whether the roots are retired even if some proxy has no new certificate."""
+    trust_domain: str = ""
 
 
 class Leaf(Row, frozen=True):

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
+import shutil
 from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
+from node.security.tls.contexts import TlsFiles
 from node.server.mesh_ca import root_rotation
 from raftstate.model.levels import LEVEL
 from raftstate.model.values.times import parse_time
@@ -17,6 +20,7 @@ from raftstate.state import commands as c
 from raftstate.state.certificate_authority import trust_domain_of
 from raftstate.state.levels import HOLD_KEY, KEY
 from raftstate.state.linked_trust import LinkedTrusts
+from tests.support.datacenters.replication import lictor
 from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.enforcing import Site, site
@@ -170,6 +174,20 @@ async def test_force_retires_the_root_but_confirms_nothing(tmp_path: Path, quick
         await eventually(lambda: step_of(mesh), equals="")
 
 
+async def test_a_proxy_that_cannot_load_the_new_roots_confirms_nothing(tmp_path: Path) -> None:
+    def fail(*args: object, **options: object) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async with site(tmp_path) as mesh:
+        config = (await mesh.start("db-1")).sidecar.config
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("proxy.config.configuration.build_material", fail)
+            assert (await mesh.lictor("ca", "rotate"))[0] == 0
+            await eventually(lambda: config.tls_retry_pending)
+            assert (await mesh.lictor("intentions", "confirm", "-roots", "-confirm-within=1s"))[0] == 7
+        await mesh.enforced("intentions", "confirm", "-roots")
+
+
 async def test_a_failed_host_is_skipped_and_named(tmp_path: Path, quick: None) -> None:
     async with site(tmp_path, settings=QUICK_FAILURE) as mesh:
         await mesh.start("db-1")
@@ -213,6 +231,24 @@ async def test_a_restore_does_not_bring_the_root_back(tmp_path: Path, quick: Non
         assert (await mesh.lictor("snapshot", "restore", backup))[0] == 0
         assert await root_ids(mesh.dc1) == current
         await mesh.start("web-1")  # the CA can still sign
+
+
+async def test_a_foreign_restore_does_not_let_the_root_come_back(tmp_path: Path, quick: None) -> None:
+    before, after, foreign = (str(tmp_path / name) for name in ("before", "after", "foreign"))
+    async with site(tmp_path, clients=0) as mesh:
+        other = mesh.datacenters.add("other", name="dc1")
+        shutil.copy(TlsFiles(mesh.dc1.config.tls_dir).cluster_key, other.config.tls_dir)
+        await other.start()
+        await lictor(other, f"snapshot save {foreign}")
+        await lictor(mesh.dc1, f"snapshot save {before}")
+        assert (await mesh.lictor(*LEAKED))[0] == 0
+        current = await root_ids(mesh.dc1)
+        await lictor(mesh.dc1, f"snapshot save {after}")
+        await lictor(mesh.dc1, f"snapshot restore -foreign {foreign}")
+        assert "roots have leaked" in await lictor(mesh.dc1, f"snapshot restore -foreign {before}", fails=True)
+        for backup in (after, before):
+            await lictor(mesh.dc1, f"snapshot restore -foreign {backup}")
+            assert await root_ids(mesh.dc1) == current
 
 
 async def test_it_waits_for_the_upgrade_and_an_ordinary_rotation_shows_its_end(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from aiohttp import web
 from cli.api.client import Api
 from cli.errors import NoAgent, NoLeader, Rejected, exit_code_of
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
+from proxy.config.configuration import Configuration
 from proxy.control.probes import Prober
 from proxy.control.stream import UpdateStream
 from proxy.control.traffic_reports import TrafficReports
@@ -42,7 +43,9 @@ async def agent(handler: Handler) -> AsyncIterator[str]:
 
 def unused_parts() -> tuple[TrafficReports, Prober]:
     """Return what reports of calls and makes trial calls, for a sidecar that is asked for neither."""
-    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple), 0.0), Prober(None, run_check)
+    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple, config=Configuration()), 0.0), Prober(
+        None, run_check
+    )
 
 
 def _stream(address: str, said: list[str] | None = None) -> UpdateStream:

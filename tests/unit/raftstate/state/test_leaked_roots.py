@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftstate.model.rows.certificates import CARoot
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import ROOTS_MAX
-from raftstate.state.leaked_roots import root_leak
+from raftstate.state.leaked_roots import predates_leak, root_leak
 from tests.support.state.log import Log
 
 
@@ -95,3 +95,21 @@ def test_other_backups_bring_their_own_roots() -> None:
 
     log.restore(cluster("two.consul").backup())
     assert state(log) == (["first"], "")
+
+
+def test_a_foreign_backup_does_not_make_the_cluster_forget_the_leak() -> None:
+    log = cluster()
+    before = log.backup()
+    leak(log, "second")
+    after = log.backup()
+    other = cluster("two.consul")
+    leak(other, "theirs")
+    log.restore(other.backup())
+    assert state(log) == (["theirs"], "")
+    for backup, has_leaked in ((before, True), (after, False), (other.backup(), False)):
+        saved = Log()
+        saved.restore(backup)
+        assert predates_leak(saved.machine.store, log.machine.store) is has_leaked
+    for own in (after, before):
+        log.restore(own)
+        assert state(log) == (["second"], "")
