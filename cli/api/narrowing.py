@@ -36,6 +36,7 @@ class Scope(NamedTuple):
 NOTHING = Scope()
 GATEWAYS = Scope(frozenset({"gateways"}))
 DEFAULT_POLICY = Scope(frozenset({"default-policy"}))
+LINKED_TRUST = Scope(frozenset({"linked-trust"}))
 REVOCATIONS = Scope(frozenset({"revocations"}))
 
 

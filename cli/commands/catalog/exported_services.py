@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import of_services
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
@@ -77,14 +79,18 @@ def export(args: Args) -> None:
     "services unexport",
     _NAME,
     Flag("consumer-peers", "the peers that lose access, separated by commas (default: all)", "PEERS", many=True),
+    CONFIRM_FLAG,
     JSON_FLAG,
     *API_FLAGS,
     example="-name api -consumer-peers us",
 )
 def unexport(args: Args) -> None:
     """Stop exporting a service, by removing it from the exported-services entry."""
+    api = Api.of(args)
+    name = args.text("name")
     with reporting(args) as report:
-        report.is_changed = _unexport(Api.of(args), args.text("name"), _peers(args))
+        report.is_changed = _unexport(api, name, _peers(args))
+    confirm(args, api, of_services(name))
 
 
 def _unexport(api: Api, name: str, peers: list[str]) -> bool:

@@ -12,6 +12,7 @@ from cli.terminal.rows import print_if_json
 _SUBJECT_FLAGS = (
     Flag("revocations", "wait for the revocations and expulsions", switch=True),
     Flag("roots", "wait for the current set of trusted roots", switch=True),
+    Flag("linked-trust", "wait for the roots and revocations of linked clusters, and deleted peerings", switch=True),
     Flag("default-policy", "wait for default_intention_policy", switch=True),
     Flag("gateways", "wait for the entries of ingress and API gateways", switch=True),
 )

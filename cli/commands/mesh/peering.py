@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.enforcement import CONFIRM_FLAG, confirm
+from cli.api.narrowing import LINKED_TRUST
 from cli.api.undo_hint import undoable
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
@@ -160,7 +162,7 @@ def exported_services(args: Args) -> None:
             echo(one_line(name))
 
 
-@commands.add("peering delete", _NAME, *API_FLAGS, example="-name eu")
+@commands.add("peering delete", _NAME, CONFIRM_FLAG, *API_FLAGS, example="-name eu")
 def delete(args: Args) -> None:
     """Delete a peering.
 
@@ -174,3 +176,4 @@ def delete(args: Args) -> None:
     with undoable(args, api) as writer:
         writer.peerings.delete(name)
     echo(f"Successfully submitted peering connection, {name}, for deletion")
+    confirm(args, api, LINKED_TRUST)

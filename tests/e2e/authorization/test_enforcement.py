@@ -25,6 +25,7 @@ from raftstate.model.proxy.sidecar_headers import Capabilities
 from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META
 from raftstate.state import changes
 from tests.support.nodes.enforcing import Site, site
+from tests.support.nodes.peering import peer
 from tests.support.promises import PATIENCE_S, eventually
 
 DENY = ("intentions", "create", "-replace", "-deny", "web", "db")
@@ -413,3 +414,26 @@ async def test_a_report_that_arrives_late_does_not_replace_a_newer_one(tmp_path:
         await asyncio.gather(*(call_operator(backend, late) for backend in backends))
         code, output = await mesh.lictor("intentions", "confirm")
         assert (code, output) == (0, "Enforced on 1 proxy\n")
+
+
+async def test_ending_a_peers_access_waits(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        other = mesh.datacenters.add("eu", has_key=False)
+        await other.start()
+        await peer(mesh.dc1, other, "us", "eu")
+        sidecar = (await mesh.start("db-1")).sidecar
+        await mesh.silent("services", "export", "-name", "db", "-consumer-peers", "eu")
+        entry = {
+            "Kind": "service-intentions",
+            "Name": "db",
+            "Sources": [{"Name": "web", "Peer": "eu", "Action": "allow"}],
+        }
+        await mesh.dc1.put("/v1/config", entry)
+        await eventually(lambda: sidecar.config.linked_trust)
+        await mesh.enforced("intentions", "confirm", "-linked-trust", "db")
+        mesh.mute("db-1")
+        assert "confirm" in await mesh.behind("services", "unexport", "-name", "db")
+        assert "confirm -linked-trust" in await mesh.behind("peering", "delete", "-name", "eu")
+        mesh.mute("db-1", is_muted=False)
+        await mesh.enforced("intentions", "confirm", "-linked-trust", "db")
+        assert not sidecar.config.linked_trust
