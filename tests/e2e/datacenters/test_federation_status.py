@@ -211,6 +211,7 @@ async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: 
         assert "only-here" in await lictor(dc1, *advised(problem, "operator federation status"))
         await lictor(dc1, *advised(problem, "operator federation replicate"))
         (problem,) = await problems(dc1, "changes-discarded")
+        await lictor(dc1, "status", "-check")  # it was on purpose
         listing = advised(problem, "operator federation discarded")
         assert "only-here" in await lictor(dc1, *listing)
         await lictor(dc1, *listing, "-clear")

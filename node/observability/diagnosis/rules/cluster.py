@@ -404,12 +404,15 @@ def replication(evidence: Evidence) -> Iterator[Finding]:
 
 @rule
 def discarded_changes(evidence: Evidence) -> Iterator[Finding]:
-    """The changes that replication has overwritten. They were meant for every datacenter, so each reports them."""
+    """The changes that replication has overwritten. They were meant for every datacenter, so each reports them.
+
+    Without a promotion, only a restore or ``replicate -replace`` discards changes, and both do so on purpose.
+    """
     if (datacenters := evidence.datacenters) is None:
         return
     for name, status in datacenters.replication.items():
         if count := status.get("DiscardedChanges"):
-            yield codes.CHANGES_DISCARDED(name=name, count=count)
+            yield codes.CHANGES_DISCARDED(DEGRADED if status["Epoch"] else WARNING, name=name, count=count)
 
 
 def blocked_replication(name: str, status: ReplicationStatus, cluster: str = "") -> Finding:

@@ -42,7 +42,8 @@ def test_promotion_is_offered_to_a_failing_secondary_that_has_a_copy(lag_ms: int
 @pytest.mark.parametrize("state", ["replicating", "primary"])
 def test_discarded_changes_are_a_problem_in_every_datacenter(state: str) -> None:
     for own, other in (("dc2", "dc1"), ("dc1", "dc2"), ("dc3", "dc2")):
-        assert problems(own, other, State=state, DiscardedChanges=1) == [("changes-discarded", DEGRADED)]
+        assert problems(own, other, State=state, DiscardedChanges=1, Epoch=1) == [("changes-discarded", DEGRADED)]
+        assert problems(own, other, State=state, DiscardedChanges=1, Epoch=0) == [("changes-discarded", WARNING)]
         assert problems(own, other, State=state, DiscardedChanges=0) == []
 
 
