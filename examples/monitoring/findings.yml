@@ -208,7 +208,7 @@ groups:
         expr: 'lictor_finding{code="revocations-too-many", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reader> lacks some revocations of <publisher>, because they exceed <limit>. Those identities can still call there", action: "lictor status shows the details; in <publisher>, find revocations whose certificates have expired, and that can obtain no new ones: lictor identity list. Remove them with: lictor identity restore"}
+        annotations: {summary: "<reader> lacks some revocations of <publisher>, because they exceed <limit>. Those identities can still call there", action: "lictor status shows the details; in <publisher>, find revocations whose certificates have expired, and that can obtain no new ones: lictor identity list; remove them with: lictor identity restore"}
       - alert: LictorFindingRevocationsTooFast
         expr: 'lictor_finding{code="revocations-too-fast", severity="problem"}'
         for: 1m

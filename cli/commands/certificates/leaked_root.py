@@ -82,7 +82,8 @@ def follow_replacement(args: Args, api: Api) -> None:
 def _wait_for_leader(api: Api, wait_s: float) -> None:
     """The leader does the work, so an election only delays it."""
     reader = api.copy_with(wait_s=0.0)
-    step, causes = RENEWING, list[str]()
+    step = RENEWING
+    causes: list[str] = []
     with Progress("Waiting for the proxies") as progress:
         for _ in polls(wait_s, POLL_S):
             try:
@@ -90,7 +91,8 @@ def _wait_for_leader(api: Api, wait_s: float) -> None:
             except UserFacingError as error:
                 causes = [f"the leader ({error})"]
                 continue
-            step, causes = old["Step"], old["WaitsFor"]
+            step = old["Step"]
+            causes = old["WaitsFor"]
             if not step:
                 return
             progress.step = one_line(f"Waiting for {'; '.join(causes) or 'the proxies'}")

@@ -53,8 +53,9 @@ def unnamed_among(instances: Iterable[CatalogService], endpoints: Sequence[Insta
     for instance in instances:
         own = sidecars.get((instance.node, instance.service_id), [])
         others = list(filter(_is_other_proxy, own))
-        cause = NATIVE if instance.service_connect.get("Native") else OTHER_PROXY if others else ""
-        if cause:
+        is_native = instance.service_connect.get("Native")
+        if is_native or others:
+            cause = NATIVE if is_native else OTHER_PROXY
             is_certain = len(others) == len(own) and not any(map(_is_agent_down, own))
             found.append(Unnamed(instance.node, instance.service_name, instance.service_id, cause, is_certain))
     return found

@@ -141,7 +141,8 @@ class RootRotations:
     async def clients(self, request: ListRootClients) -> RootClients:
         """Return who notices when a root is retired early."""
         store = self._store()
-        envoys, native = set[str](), set[str]()
+        envoys: set[str] = set()
+        native: set[str] = set()
         for service in list(store.services.by_destination):
             for row in health_connect(store, service).completed().value:
                 if row.service.proxy is None:

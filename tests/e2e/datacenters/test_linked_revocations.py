@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ from raftstate.state import commands as c
 from raftstate.state import published_trust
 from raftstate.state.levels import HOLD_KEY, KEY
 from raftstate.state.linked_trust import LinkedTrusts
+from tests.support.datacenters.replication import lictor
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.nodes.peering import peer
 from tests.support.nodes.released import Agent, agents, released
@@ -157,7 +159,8 @@ async def test_the_total_is_a_finding_on_both_sides_and_does_not_stop_the_roots(
         await until_root_arrives(near, far)
 
         for number in range(20):
-            await far.backend().apply(c.Unrevoke("instance", long_name(number), "w" * 250))
+            words = ("identity", "restore", "-service", "w" * 250, "-service-id", long_name(number))
+            await lictor(far, shlex.join(words))
         for cluster in (near, far):
             await until_findings(cluster)
         store = (await near.leader()).nodes.store
@@ -239,7 +242,7 @@ async def test_before_finalization_the_roots_arrive_and_the_revocations_follow_i
         store = (await near.leader()).nodes.store
         assert not store.linked_revocations.rows, "a rollback must be possible"
 
-        await finalize(near.backend())
+        await lictor(near, shlex.join(("upgrade", "-finalize")))
         await until_findings(far)
         assert len((await until_stored(near, "late")).revocations) == BEYOND_ONE_ROW + 2
         assert store.of(LinkedTrusts).rows["peer:far"].revocations == ()
