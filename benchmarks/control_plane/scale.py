@@ -171,7 +171,7 @@ class Agent:
         indexes = {canonical(*view): 0 for view in views}
         changed = asyncio.Event()
 
-        async def follow(name: str, params: dict[str, Any]) -> None:
+        async def follow_view(name: str, params: dict[str, Any]) -> None:
             stream: Any = self.backend.subscribe(name, params)
             async with aclosing(stream):
                 async for event in stream:
@@ -185,7 +185,7 @@ class Agent:
                 rows = [AppliedProxy(row.id, service, indexes, destinations=(service,))]
                 await call_operator(self.backend, ReportApplied(to_msgpack(rows), number=number))
 
-        self.tasks += map(asyncio.create_task, (report(), *(follow(*view) for view in views)))
+        self.tasks += map(asyncio.create_task, (report(), *(follow_view(*view) for view in views)))
 
     def node_registration(self) -> commands.CatalogRegister:
         """What a real agent writes first: itself, with its liveness."""

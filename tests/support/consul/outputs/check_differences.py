@@ -181,6 +181,11 @@ DELIBERATE = (
         _each_message(_rename_user_agent),
     ),
     Deliberate(
+        "An instance with a port, a sidecar and no check gets the check "
+        "[`App listening`](health-checks.md#instances-without-a-check).",
+        "Otherwise a dead application would be passing.",
+    ),
+    Deliberate(
         "A TCP check without TLS abandons the handshake, so the service does not see a connection.",
         "MySQL and MariaDB block a host after 100 connections without data.",
         "TCP: an open port.*",
