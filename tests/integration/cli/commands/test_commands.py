@@ -125,7 +125,12 @@ def test_the_server_state_includes_server_names(capsys: pytest.CaptureFixture[st
 
 
 def test_revoking_an_unknown_identity_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    with agent(lambda n, path: (200, b"true", {"X-Lictor-Unregistered": "true"} if n == 1 else {})) as fake:
+    def reply(number: int, path: str) -> Reply:
+        if urlsplit(path).path == "/v1/connect/enforcement":
+            return 200, json.dumps({"Verdict": "enforced", "Enforced": 0, "Problems": [], "Index": 1}).encode(), {}
+        return 200, b"true", {"X-Lictor-Unregistered": "true"} if number == 1 else {}
+
+    with agent(reply) as fake:
         assert run(fake, "identity", "revoke", "-service-id", "wbe-1") == 0
         assert "no instance is registered as 'wbe-1'" in capsys.readouterr().err
         assert run(fake, "identity", "revoke", "-service-id", "web-1") == 0
