@@ -45,7 +45,13 @@ class LaggingNodes:
 
     def no_lagging_nodes(self, servers: Iterable[str], now: float, share: float = 1.0) -> bool:
         """Whether all of these servers have reported no lagging node for the quiet period, or a share of it."""
-        return all(now - self._clean_since.get(server, now) >= share * self._quiet_period_s for server in servers)
+        return all(self._clean_s(server, now) >= share * self._quiet_period_s for server in servers)
+
+    def _clean_s(self, server: str, now: float) -> float:
+        """A report counts only until the next one is due, so silence adds nothing."""
+        if server not in self._clean_since:
+            return 0.0
+        return min(now, self._reported_at[server] + REPORT_INTERVAL_S) - self._clean_since[server]
 
 
 class AgentReports:
@@ -59,9 +65,17 @@ class AgentReports:
         self.trust = trust
         self._without_trust: set[str] = set()
         self._due_at = float("-inf")
-        self.without_trust = LaggingNodes(quiet_s)
-        """The nodes that do not have the current version of the trusted node CAs yet."""
+        self._lagging = LaggingNodes(quiet_s)
         self._trust = ""
+        """The version that `_lagging` is about."""
+
+    @property
+    def without_trust(self) -> LaggingNodes:
+        """The nodes that do not have the current version of the trusted node CAs yet."""
+        if (current := self.trust()) != self._trust:
+            self._lagging = LaggingNodes(self._quiet_period_s)
+            self._trust = current
+        return self._lagging
 
     def record_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         """Record the status in a node's heartbeat."""
@@ -70,7 +84,7 @@ class AgentReports:
 
     def all_have_trust(self, servers: Iterable[str], now: float, share: float = 1.0) -> bool:
         """Whether every live node trusts exactly the current node CAs."""
-        return self._trust == self.trust() and self.without_trust.no_lagging_nodes(servers, now, share)
+        return self.without_trust.no_lagging_nodes(servers, now, share)
 
     def next_report(self, now: float) -> AgentsReport | None:
         """Return this server's next report to the leader, if one is due."""
@@ -83,9 +97,5 @@ class AgentReports:
 
     def merge(self, server: str, report: AgentsReport, now: float) -> None:
         """Combine a server's report with those of the others. Only the leader needs it."""
-        current = self.trust()
-        if current != self._trust:
-            self.without_trust = LaggingNodes(self._quiet_period_s)
-            self._trust = current
-        if report.trust == current:
+        if report.trust == self.trust():
             self.without_trust.report(server, report.without_trust, now)
