@@ -229,6 +229,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "a leaked root of the mesh CA is retired, but may still be trusted by <waits_for>", action: "lictor status shows the details; this takes seconds. If it lasts, repair those agents and proxies, or stop the proxies and expel their hosts"}
+      - alert: LictorFindingLeakedNodeCaTrusted
+        expr: 'lictor_finding{code="leaked-node-ca-trusted", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "a leaked node CA may still be trusted, because its replacement waits for <waits_for>", action: "lictor status shows the details; this takes about a minute. If it lasts, repair what it waits for, or expel those hosts. To follow it: lictor tls ca status"}
       - alert: LictorFindingProxyOutOfFiles
         expr: 'lictor_finding{code="proxy-out-of-files", severity="problem"}'
         for: 1m

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +19,7 @@ from node.waiting import polls
 
 DEFAULT_DIR = "tls"
 _STEPS = {"trust": "Distributing the new CA", "retire": "Issuing certificates", "": "Dropping the old CA"}
+_STARTED = "Rotation started. Every live node gets a certificate from the new CA without a restart."
 
 _DIR = Flag("dir", f"certificate directory (default ./{DEFAULT_DIR})", "DIR")
 
@@ -46,18 +48,21 @@ def create_ca(args: Args) -> None:
 def rotate_ca(args: Args) -> None:
     """Rotate the node CA of a running cluster, without restarts.
 
-    With -leaked, it waits until no live node trusts the old CA.
+    With -leaked, it waits until no live node trusts the old CA. Repeat the command to resume that wait.
     """
     is_leaked = args.boolean("leaked")
     if args.given(WAIT_FLAG.name) and not is_leaked:
         raise UsageError(f"lictor tls ca rotate: -{WAIT_FLAG.name} requires -leaked")
     wait_s = args.seconds(WAIT_FLAG.name, WAIT_S) if is_leaked else 0.0
     api = Api.of(args)
-    api.ca.rotate_node_ca(is_leaked=is_leaked)
-    echo("Rotation started. Every live node gets a certificate from the new CA without a restart.")
-    if is_leaked:
+    if api.ca.rotate_node_ca(is_leaked=is_leaked).get("IsResumed"):
+        echo("The leaked CA is already being replaced, so no other rotation was started.")
+        echo("If the new CA may have leaked too, run this command again after it has succeeded.")
+    elif is_leaked:
+        echo(_STARTED)
         echo("The old CA is dropped right after that. A node that is down now must join again.")
     else:
+        echo(_STARTED)
         echo("A node that is down now gets one when it returns, as long as the old CA is trusted.")
     if wait_s:
         _wait_until_dropped(api, wait_s)
@@ -69,14 +74,18 @@ def rotate_ca(args: Args) -> None:
 
 def _wait_until_dropped(api: Api, wait_s: float) -> None:
     """The leader does the work, so an election only delays it. Raises NotEnforced."""
+    from node.backend.protocol.operator_rpcs import awaited_by
+
     reader = api.copy_with(wait_s=0.0)
     cause = ""
+    down: list[str] = []
     with Progress("Waiting for the nodes") as progress:
         for _ in polls(wait_s, POLL_S):
             try:
                 status = reader.ca.node_ca().fetch()
             except UserFacingError as error:
                 cause = f"the leader ({error})"
+                down = []
                 continue
             if status.get("IsSettled"):
                 echo("No live node trusts the old CA any longer.")
@@ -84,13 +93,15 @@ def _wait_until_dropped(api: Api, wait_s: float) -> None:
             if not status["Step"] and "IsSettled" not in status:
                 note("Warning: the old CA is dropped, but an older release cannot confirm that all nodes know it.")
                 return
-            cause = name_list(status["WaitsFor"] or status.get("Unconfirmed", [])) or "the nodes"
+            down = status.get("DownServers", [])
+            cause = name_list(awaited_by(status)) or "the nodes"
             progress.step = one_line(f"{_STEPS[status['Step']]}; waiting for {cause}")
-    raise NotEnforced(
-        f"the leaked CA is still trusted. The leader goes on, and waits for {one_line(cause)}\n"
-        "Expel a server that is down. Replace no other key until this shows no rotation, and names no node: "
-        "lictor tls ca status"
-    )
+    lines = [
+        f"the leaked CA is still trusted. The leader goes on, and waits for {cause}",
+        *(f"{name} is down. Start it, or run: lictor expel {shlex.quote(name)}" for name in down),
+        "Replace no other key until this command has succeeded. To wait again, repeat it.",
+    ]
+    raise NotEnforced("\n".join(map(one_line, lines)))
 
 
 @commands.add("tls ca status", *READ_FLAGS, example="-json")

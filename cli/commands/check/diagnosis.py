@@ -25,7 +25,13 @@ _CHECKS = {
     "name": "names",
 }
 """The check for each ``Cause``. The other causes concern applications and their configuration."""
-_FAILING_CODES = ("hosts-refuse-cluster", "proxy-behind", "leaked-root-trusted", "leaked-root-not-dropped")
+_FAILING_CODES = (
+    "hosts-refuse-cluster",
+    "proxy-behind",
+    "leaked-root-trusted",
+    "leaked-root-not-dropped",
+    "leaked-node-ca-trusted",
+)
 """The problems that fail their check, because no measurement shows them."""
 
 

@@ -1959,6 +1959,13 @@ class Roots(TypedDict):
     Roots: list[RootRow]
 
 
+class RotationResponse(TypedDict):
+    """`node.backend.protocol.operator_rpcs.RotationResponse`."""
+
+    IsResumed: NotRequired[bool]
+    Trusted: NotRequired[int]
+
+
 class SampleRow(TypedDict):
     """`node.api.http.responses.agent.SampleRow`."""
 

@@ -41,6 +41,8 @@ class CaSchedule(TypedDict):
     Remedy: str
     PreviousExpires: float
     """The expiry of the CA that an automatic rotation has replaced, while that is trusted; otherwise 0."""
+    IsLeaked: NotRequired[bool]
+    """For the node CA: whether a live node may still trust one that has leaked."""
 
 
 class GetCaSchedules(OperatorRpc[list[CaSchedule]], frozen=True):

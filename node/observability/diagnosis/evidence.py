@@ -192,6 +192,8 @@ class Evidence:
     leak_step: str = ""
     """The step of an unfinished replacement of leaked roots."""
     leak_waits_for: Sequence[str] = ()
+    node_ca_leak_waits_for: Sequence[str] | None = None
+    """None unless a leaked node CA is being replaced. Empty if no name is known, or the token may not read them."""
     reviewer_expiries: Mapping[str, float] = field(default_factory=dict)
     """By Kubernetes auth method: when its ``ServiceAccountJWT`` expires."""
     trusted_clusters: frozenset[str] = frozenset()

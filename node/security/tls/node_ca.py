@@ -78,6 +78,8 @@ class NodeCa(msgspec.Struct, frozen=True):
     """The certificate of the CA that an automatic rotation has replaced, while it is still trusted. PEM."""
     previous_key: str = ""
     """Its private key, until a manual rotation starts."""
+    leak_key_id: str = ""
+    """The cluster key that was active when a leak was reported. Set until every live node has dropped the CAs."""
 
     @property
     def signer(self) -> x509.Certificate:
@@ -201,7 +203,13 @@ class NodeCa(msgspec.Struct, frozen=True):
                 next_signs_since="",
                 cross_signed=self._cross_sign(),
             )
-        finished = NodeCa(self.trusted[:1], self.key, signs_since=self.signs_since, retired=self._replaced)
+        finished = NodeCa(
+            self.trusted[:1],
+            self.key,
+            signs_since=self.signs_since,
+            retired=self._replaced,
+            leak_key_id=self.leak_key_id,
+        )
         return (
             finished.after_leak(now, self.rotation_id) if _fingerprint(self.trusted[0]) in self.leaked else finished
         )

@@ -41,7 +41,7 @@ from node.server.hosts.expired_certificates import ExpiredCertificates
 from node.server.hosts.expulsion import Expulsion
 from node.server.hosts.https_certificates import HttpsCertificates
 from node.server.hosts.join_tokens import JoinTokens
-from node.server.hosts.node_certificates import NodeCertificates
+from node.server.hosts.node_certificates import SETTLED_SHARE, NodeCertificates
 from node.server.hosts.service_tokens import find_service_token
 
 QUIET_TTLS = 3
@@ -83,16 +83,17 @@ def install(core: ServerCore, connections: Connections, on_renewed: Callable[[],
 async def _rotation_status(
     core: ServerCore, certificates: NodeCertificates, reports: AgentReports, request: GetRotationStatus
 ) -> RotationStatus:
-    """After the last step, add the nodes that still trust an old CA. Every live node reports within one TTL."""
+    """Add the servers that are down and, after the last step, the nodes that still trust an old CA."""
     status = await certificates.status(request)
+    servers = [member.id for member in core.replica.members()]
+    status["DownServers"] = sorted(name for name in servers if not core.nodes.is_alive(name))
     if status["Step"]:
         return {**status, "IsSettled": False}
-    servers = [member.id for member in core.replica.members()]
     now = asyncio.get_running_loop().time()
-    share = 1 / QUIET_TTLS
     lagging = reports.without_trust
-    unconfirmed = list(dict.fromkeys((*lagging.names(now, share), *lagging.silent(servers, now))))
-    return {**status, "Unconfirmed": unconfirmed, "IsSettled": reports.all_have_trust(servers, now, share)}
+    unconfirmed = list(dict.fromkeys((*lagging.names(now, SETTLED_SHARE), *lagging.silent(servers, now))))
+    is_settled = reports.all_have_trust(servers, now, SETTLED_SHARE) and not certificates.is_replacing_leaked_ca()
+    return {**status, "Unconfirmed": unconfirmed, "IsSettled": is_settled}
 
 
 def _add_certificates(core: ServerCore, connections: Connections) -> NodeCertificates:

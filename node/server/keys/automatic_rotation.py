@@ -107,7 +107,8 @@ class AutomaticRotation:
             )
         ca = self._certificates.ca()
         signer = _certificate(self._certificates.trusted_pem())
-        yield self._schedule(NODE, signer, self._node_obstacle(), ca.previous_certificate if ca else None)
+        schedule = self._schedule(NODE, signer, self._node_obstacle(), ca.previous_certificate if ca else None)
+        yield {**schedule, "IsLeaked": self._certificates.is_replacing_leaked_ca()}
 
     def _schedule(
         self, name: str, ca: x509.Certificate, obstacle: Obstacle, previous: x509.Certificate | None

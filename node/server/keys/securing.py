@@ -20,7 +20,7 @@ from node.backend.protocol.key_rpcs import (
     RotateKey,
     Secure,
 )
-from node.backend.protocol.operator_rpcs import GetRotationStatus, ReplaceLeakedNodeCa
+from node.backend.protocol.operator_rpcs import GetRotationStatus
 from node.errors import NodeError, Refused
 from node.security.ca.key_ring import key_id
 from node.server.hosts.agent_reports import AgentReports
@@ -118,7 +118,7 @@ class Securing:
             rotation = await self._certificates.status(GetRotationStatus())
             self._waits_for = rotation["WaitsFor"]
             if not rotation["Step"]:
-                await self._certificates.rotate(ReplaceLeakedNodeCa())
+                await self._certificates.replace_derived_ca()
             return
         servers = [member.id for member in self._replica.members()]
         now = asyncio.get_running_loop().time()

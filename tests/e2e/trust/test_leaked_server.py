@@ -31,7 +31,6 @@ from raftstate.state.certificate_authority import active_root, trust_domain_of
 from raftstate.state.store import Store
 from raftstate.storage.disk import RealDisk
 from tests.support.apps.threads import serving
-from tests.support.nodes.enforcing import site
 from tests.support.nodes.set_up_hosts import SetUpHost, follow, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, call, echoes, is_allowed
 from tests.support.ports import free_ports
@@ -198,11 +197,3 @@ def test_no_leaked_secret_works_after_the_procedure(tmp_path: Path) -> None:
         for decrypt in (node_ca_of, signer_of):
             with pytest.raises(SealError):
                 decrypt(later, ring)
-
-
-async def test_a_server_that_is_down_keeps_the_node_ca_trusted(tmp_path: Path) -> None:
-    async with site(tmp_path, servers=3, clients=0) as mesh:
-        await mesh.dc1.stop("server-3")
-        code, output = await mesh.lictor("tls", "ca", "rotate", "-leaked", "-confirm-within=5s")
-        assert code == 7, output
-        assert "server-3" in output.partition("the leaked CA is still trusted")[2]

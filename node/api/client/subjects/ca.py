@@ -19,6 +19,7 @@ if TYPE_CHECKING:
         Revocation,
         RootClients,
         Roots,
+        RotationResponse,
         RotationStatus,
     )
 
@@ -93,9 +94,10 @@ class Ca(Subject):
         """The progress of a rotation of the nodes' CA."""
         return self._read(_NODE_CA)
 
-    def rotate_node_ca(self, *, is_leaked: bool) -> None:
-        """Start a rotation of the nodes' CA."""
-        self._sender.put(f"{_NODE_CA}/{'replace-leaked' if is_leaked else 'rotate'}")
+    def rotate_node_ca(self, *, is_leaked: bool) -> RotationResponse:
+        """Start a rotation of the nodes' CA, or resume the replacement of a leaked one."""
+        action = "replace-leaked" if is_leaked else "rotate"
+        return cast("RotationResponse", self._call("PUT", f"{_NODE_CA}/{action}"))
 
     def sign_https_certificate(self, csr: str, names: Sequence[str]) -> HttpsCertificate:
         """Have the nodes' CA issue a certificate for an agent's HTTPS port."""

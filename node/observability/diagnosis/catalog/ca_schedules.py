@@ -53,3 +53,11 @@ LEAKED_ROOT_NOT_DROPPED = Code(
     "a leaked root of the mesh CA is retired, but may still be trusted by {waits_for}",
     "this takes seconds. If it lasts, repair those agents and proxies, or stop the proxies and expel their hosts",
 )
+LEAKED_NODE_CA_TRUSTED = Code(
+    "leaked-node-ca-trusted",
+    "certificate",
+    DEGRADED,
+    "a leaked node CA may still be trusted, because its replacement waits for {waits_for}",
+    "this takes about a minute. If it lasts, repair what it waits for, or expel those hosts. To follow it: "
+    "lictor tls ca status",
+)

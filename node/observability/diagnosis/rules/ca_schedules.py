@@ -59,6 +59,13 @@ def leaked_roots(evidence: Evidence) -> Iterator[Finding]:
 
 
 @rule
+def leaked_node_ca(evidence: Evidence) -> Iterator[Finding]:
+    """A replacement of a leaked node CA that has not finished."""
+    if (names := evidence.node_ca_leak_waits_for) is not None:
+        yield codes.LEAKED_NODE_CA_TRUSTED(waits_for=list(names) or "the nodes to confirm its current step")
+
+
+@rule
 def clocks_in_the_past(evidence: Evidence) -> Iterator[Finding]:
     """Clocks that agree with each other, but predate a CA, as after a boot without a clock battery."""
     if ca := next((ca for ca in evidence.ca_schedules if ca["Now"] < ca["Starts"]), None):

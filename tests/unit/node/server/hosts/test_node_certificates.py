@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from node.backend.interface import Applied
-from node.backend.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
+from node.backend.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, ReplaceLeakedNodeCa, RotateNodeCa
 from node.backend.protocol.wire import JoinReply, JoinRequest, decode, encode
 from node.backend.rpc.methods import Call
 from node.config.file import load_config
@@ -55,7 +55,7 @@ def clock_at(time: datetime.datetime) -> Any:
     return SimpleNamespace(now=lambda: time, likeliest=lambda: time)
 
 
-def certificates(tls_dir: Path) -> NodeCertificates:
+def certificates(tls_dir: Path, ring: KeyRing | None = None) -> NodeCertificates:
     log = Log()
     file = tls_dir / "cluster.toml"
     file.write_text('[nodes.s]\nrole = "server"\n')
@@ -64,7 +64,12 @@ def certificates(tls_dir: Path) -> NodeCertificates:
         config, cast(Any, SimpleNamespace(store=log.store())), cast(Any, None), log.apply, cast(Any, None), utc_now
     )
     return NodeCertificates(
-        config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False, stored=stored
+        config,
+        ring or KeyRing(CLUSTER_KEY),
+        store=log.store,
+        apply=log.apply,
+        alive=lambda node: False,
+        stored=stored,
     )
 
 
@@ -134,3 +139,46 @@ async def test_a_rotation_waits_a_week_for_another_datacenter(tmp_path: Path) ->
         await servers.advance_rotation(nodes, ["s"], 106.0, clock_at(timestamp), ["datacenter dc2"])
         status = await servers.status(GetRotationStatus())
         assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)
+
+
+async def finish_replacement(servers: NodeCertificates) -> int:
+    """Return how many CAs were dropped."""
+    nodes = LaggingNodes(quiet_s=5.0)
+    for now in range(7):
+        nodes.report("s", [], now)
+    dropped = 0
+    while (await servers.status(GetRotationStatus()))["Step"]:
+        assert servers.is_replacing_leaked_ca()
+        dropped += await servers.advance_rotation(nodes, ["s"], 6.0, clock_at(utc_now()))
+    await servers.advance_rotation(LaggingNodes(quiet_s=5.0), ["s"], 6.0, clock_at(utc_now()))
+    assert servers.is_replacing_leaked_ca(), "no node has confirmed that it dropped the CA"
+    await servers.advance_rotation(nodes, ["s"], 6.0, clock_at(utc_now()))
+    assert not servers.is_replacing_leaked_ca()
+    return dropped
+
+
+async def test_a_repeated_request_resumes_the_replacement_of_a_leaked_ca(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    for _ in range(2):
+        assert "IsResumed" not in await servers.rotate(ReplaceLeakedNodeCa())
+        assert (await servers.rotate(ReplaceLeakedNodeCa()))["IsResumed"]
+        assert await finish_replacement(servers) == 1
+
+
+async def test_a_new_ca_that_an_earlier_cluster_key_has_encrypted_is_replaced_too(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    ring = KeyRing(CLUSTER_KEY)
+    servers = certificates(tmp_path, ring)
+    await servers.rotate(ReplaceLeakedNodeCa())
+    ring.keys = KeyRing(b"n" * 32 + CLUSTER_KEY).keys
+    assert "IsResumed" not in await servers.rotate(ReplaceLeakedNodeCa())
+    assert await finish_replacement(servers) == 2
+
+
+async def test_a_leak_does_not_resume_the_replacement_of_lictor_secure(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    await servers.replace_derived_ca()
+    assert "IsResumed" not in await servers.rotate(ReplaceLeakedNodeCa())
+    assert await finish_replacement(servers) == 2
