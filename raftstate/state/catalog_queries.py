@@ -69,7 +69,7 @@ def service_names(store: Store) -> ReadResult:
 
 def usage(store: Store) -> ReadResult:
     """How many nodes, services and instances there are."""
-    instances = {kind: count for kind, count in sorted(store.services.kinds.items()) if count}
+    instances = dict(sorted(store.services.kinds.items()))
     value = CatalogUsage(len(store.nodes.rows), len(store.services.by_name), instances)
     return store.result(value, (INSTANCE_LIST,), ("nodes",))
 

@@ -137,7 +137,10 @@ class Services(Table[InstanceKey, ServiceInstance]):
         self._recent.instances.record(key)
         super().reindex(key, old, new)
         if old is not None:
-            self.kinds[usage_kind(old)] -= 1
+            kind = usage_kind(old)
+            self.kinds[kind] -= 1
+            if not self.kinds[kind]:
+                del self.kinds[kind]
         if new is not None:
             self.kinds[usage_kind(new)] += 1
         if old is not None and old.tags:

@@ -15,6 +15,9 @@ from node.api.client.client import REQUEST_ID_HEADER, VERSION_PATH
 Reply = tuple[int, bytes] | tuple[int, bytes, dict[str, str]]
 """Status, body and headers of an answer."""
 LICTOR_VERSION: Reply = (200, b'{"SHA": "lictor"}')
+ENFORCEMENT_PATH = "/v1/connect/enforcement"
+ENFORCED: Reply = (200, b'{"Verdict": "enforced", "Enforced": 2, "Problems": [], "Index": 1}')
+"""The reply to a command that has narrowed access, and waits for the proxies."""
 
 
 class Server(http.server.ThreadingHTTPServer):

@@ -17,7 +17,7 @@ import pytest
 
 from cli.commands.agent.debug import REDACTED, redacted, redacted_text
 from cli.main import main
-from tests.support.api.fake_agent import FakeAgent, Reply, agent
+from tests.support.api.fake_agent import ENFORCED, ENFORCEMENT_PATH, FakeAgent, Reply, agent
 from tests.ui import meshes
 
 FILTERED = {"x-consul-results-filtered-by-acls": "true"}  # as a proxy may spell it
@@ -126,8 +126,8 @@ def test_the_server_state_includes_server_names(capsys: pytest.CaptureFixture[st
 
 def test_revoking_an_unknown_identity_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     def reply(number: int, path: str) -> Reply:
-        if urlsplit(path).path == "/v1/connect/enforcement":
-            return 200, json.dumps({"Verdict": "enforced", "Enforced": 0, "Problems": [], "Index": 1}).encode(), {}
+        if urlsplit(path).path == ENFORCEMENT_PATH:
+            return ENFORCED
         return 200, b"true", {"X-Lictor-Unregistered": "true"} if number == 1 else {}
 
     with agent(reply) as fake:

@@ -15,7 +15,7 @@ from cli.errors import NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError, 
 from cli.main import main
 from cli.terminal.flags import Args
 from node.errors import UnknownOutcome
-from tests.support.api.fake_agent import LICTOR_VERSION, Reply, agent
+from tests.support.api.fake_agent import ENFORCED, ENFORCEMENT_PATH, LICTOR_VERSION, Reply, agent
 from tests.support.promises import Since
 
 
@@ -222,14 +222,14 @@ def test_create_sends_permissions_for_verbs(capsys: pytest.CaptureFixture[str]) 
         "/v1/health/connect/echo-client-1": b"[]",
     }
     row = b'{"SourceName": "echo-client-1", "SourceService": "", "DestinationName": "echo-server"}'
-    with agent(lambda n, path: (200, answers.get(path, row))) as fake:
+    with agent(lambda n, path: ENFORCED if ENFORCEMENT_PATH in path else (200, answers.get(path, row))) as fake:
         code = main(
             ["intentions", "create", "-from", "echo-client-1", "-to", "echo-server", "-verb", "http",
              "-http-addr", fake.address]
         )  # fmt: skip
     printed = capsys.readouterr()
     assert code == 0
-    assert printed.out == "Created: echo-client-1 => echo-server (allow)\n"
+    assert printed.out == "Created: echo-client-1 => echo-server (allow)\nEnforced on 2 proxies\n"
     assert "'echo-client-1' is not registered in this datacenter" in printed.err
     assert "echo-server" not in printed.err
 
