@@ -24,7 +24,7 @@ from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.input.config_entries import stored_entry
 from node.config.input.consul_json import loads
 from node.errors import ConfigErrors
-from tests.support.api.fake_agent import agent
+from tests.support.api.fake_agent import ENFORCED, ENFORCEMENT_PATH, Reply, agent
 
 HOST = Host("web-1", {"lo": ["127.0.0.1"], "eth0": ["10.0.0.5"]}, "/srv")
 Ways = Mapping[str, Callable[[Path], Any]]
@@ -43,9 +43,17 @@ def outcomes(ways: Ways, file: Path) -> dict[str, Any]:
     return found
 
 
+def take_everything(number: int, path: str) -> Reply:
+    if path.startswith("/v1/catalog/services"):
+        return 403, b""
+    if path.startswith("/v1/config/"):
+        return 404, b""
+    return ENFORCED if path.startswith(ENFORCEMENT_PATH) else (200, b"true")
+
+
 def sent(*typed: str) -> list[bytes]:
     """Run a command against an agent that takes everything, and return what it was sent."""
-    with agent(lambda n, path: (403, b"") if path.startswith("/v1/catalog/services") else (200, b"true")) as fake:
+    with agent(take_everything) as fake:
         if main([*typed, "-http-addr", fake.address, "-wait", "300ms"]) != 0:
             raise CliError("refused")
         return [body for body in fake.bodies if body]
