@@ -15,7 +15,7 @@ from cli.errors import UsageError
 from cli.main import main
 from cli.terminal.flags import Args, parse
 from cli.terminal.unsupported import COMMANDS
-from tests.support.api.fake_agent import agent
+from tests.support.api.fake_agent import ENFORCED, ENFORCEMENT_PATH, Reply, agent
 
 VEC = [0.0] * 8
 
@@ -66,7 +66,13 @@ def test_members_uses_consuls_columns_when_invoked_as_consul(
 def test_intentions_and_entries_come_from_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "a.json").write_text('{"SourceName": "web", "DestinationName": "db", "Action": "deny"}')
     (tmp_path / "b.hcl").write_text('Kind = "service-defaults"\nName = "web"')
-    with agent(lambda n, path: (200, b"true" if "config" in path else b"{}", {})) as fake:
+
+    def reply(number: int, path: str) -> Reply:
+        if path.startswith(ENFORCEMENT_PATH):
+            return ENFORCED
+        return 200, b"true" if fake.requests[-1][0] == "DELETE" else b"{}"
+
+    with agent(reply) as fake:
         assert main(["intention", "create", "-file", str(tmp_path / "a.json"), "-http-addr", fake.address]) == 0
         assert "Created: web => db (deny)" in capsys.readouterr().out
         assert json.loads(fake.bodies[0]) == {"SourceName": "web", "DestinationName": "db", "action": "deny"}
