@@ -319,19 +319,19 @@ async def _session(command: c.SessionDestroy | c.SessionRenew, stored: StoredRow
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, stored: StoredRows) -> list[Permission]:
     """A prepared query needs the permission for its new and its previous name, or none if it is unnamed."""
-    names = []
+    name = None
     id = ""
     match command:
         case c.UpsertPreparedQuery(query=query):
-            names = [query.rule_name]
+            name = query.rule_name
             id = query.id
         case c.DeletePreparedQuery():
             id = command.id
+    permissions = [] if name is None else [Permission("query", WRITE, name)]
     existing = await stored.query("prepared_query.get", {"id": id})
-    if existing:
-        names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
-    by_id = Permission("query", WRITE, id)
-    return [Permission("query", WRITE, name, hidden_as=by_id) for name in dict.fromkeys(names) if name is not None]
+    if existing and existing["Name"] != name and (existing["Name"] or existing["Template"]["Type"]):
+        permissions.append(Permission("query", WRITE, existing["Name"], hidden_as=Permission("query", WRITE, id)))
+    return permissions
 
 
 async def _txn(command: c.Txn, stored: StoredRows) -> list[Permission]:

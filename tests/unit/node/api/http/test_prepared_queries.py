@@ -136,6 +136,21 @@ async def test_a_template_matches_all_names_with_its_prefix(tmp_path: Path) -> N
         assert (status, "only be resolved up by name" in text) == (500, True)
 
 
+async def test_a_denial_shows_the_name_in_the_request_but_no_stored_one(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        token = await token_with(node.backend, 'query "mine" { policy = "write" }')
+        body = {"Name": "backend", "Service": {"Service": "api"}}
+        id = await create(node, body | {"Name": "hidden"})
+        for method, path, name, shown in (
+            ("POST", "/v1/query", "backend", "backend"),
+            ("PUT", f"/v1/query/{id}", "backend", "backend"),
+            ("PUT", f"/v1/query/{id}", "mine", id),
+            ("DELETE", f"/v1/query/{id}", "mine", id),
+        ):
+            status, text, _ = await ask(node, method, path, token, json=body | {"Name": name})
+            assert (status, text.rpartition(" on ")[2]) == (403, f'"{shown}"')
+
+
 async def test_names_are_protected_by_acls_and_a_query_may_have_its_own_token(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await register(node, "a", {})
