@@ -35,7 +35,9 @@ def check_dns(port: int, address: str, *, has_acls: bool = False) -> Finding:
         return Finding("dns", FAILED, text, "it waits for the servers; for the cause: lictor status")
     if response.header.rcode == RCODE.SERVFAIL:
         text = f"DNS responds at {where}, but with SERVFAIL"
-        return Finding("dns", WARNING, text, "it has no data from the servers; for the cause: lictor status")
+        token_cause = "its DNS token is not valid, or " if has_acls else ""
+        hint = f"{token_cause}it has no data from the servers; for the cause: lictor status"
+        return Finding("dns", WARNING, text, hint)
     if not response.rr:
         acl_hint = ACL_HINT + (SETUP_HINT if is_set_up() else "")
         text = f"DNS responds at {where}, but returns no servers"

@@ -89,8 +89,10 @@ class AccessControl(msgspec.Struct, frozen=True):
             raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))
 
-    async def own_tokens_warning(self) -> str:
+    async def own_tokens_warning(self, dns_repair: str = "") -> str:
         """Return a warning that names the agent's invalid tokens and the fix; empty if all are valid.
+
+        ``dns_repair``: how to replace the DNS token that was issued to this host, if there is one.
 
         Raises NodeError while the tokens cannot be checked.
         """
@@ -102,8 +104,11 @@ class AccessControl(msgspec.Struct, frozen=True):
                 if error.reason == TOKEN_UNVERIFIED:
                     raise
                 accessor = f" (accessor ID {self._accessors[secret_hash]})" if secret_hash in self._accessors else ""
+                advice = "set a valid one"
+                if kind == "dns" and dns_repair:
+                    advice = f"{dns_repair}. If you have set that token yourself, {advice}"
                 problems.append(
                     f"the agent's {kind} ACL token{accessor} was deleted, has expired or never existed, so requests"
-                    f" that rely on it are denied; set a valid one: lictor acl set-agent-token {kind} SECRET"
+                    f" that rely on it are denied; {advice}: lictor acl set-agent-token {kind} SECRET"
                 )
         return ". ".join(problems)

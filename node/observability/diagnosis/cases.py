@@ -36,6 +36,7 @@ class Case(StrEnum):
     FILE = "file"
     DISK = "disk"
     CERTIFICATE = "certificate"
+    ACL_TOKEN = "acl-token"  # noqa: S105 - no secret
     DNS_FORWARDING = "dns-forwarding"
     VAULT = "vault"
     HOSTNAME = "hostname"
