@@ -423,12 +423,12 @@ groups:
         expr: 'lictor_finding{code="intention-missing", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<effect>: calls from <source> to {{ $labels.service }} are denied: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
+        annotations: {summary: "<effect>: calls from <source> to {{ $labels.service }} <are_denied>: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
       - alert: LictorFindingIntentionDenies
         expr: 'lictor_finding{code="intention-denies", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<effect>: calls from <source> to {{ $labels.service }} are denied: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create -replace <source> {{ $labels.service }}"}
+        annotations: {summary: "<effect>: calls from <source> to {{ $labels.service }} <are_denied>: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create -replace <source> {{ $labels.service }}"}
       - alert: LictorFindingGatewayNotRunning
         expr: 'lictor_finding{code="gateway-not-running", severity="problem"}'
         for: 1m
@@ -528,17 +528,17 @@ groups:
         expr: 'lictor_finding{code="calls-denied", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "calls from <callers> to {{ $labels.service }} are denied: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
+        annotations: {summary: "calls from <callers> to {{ $labels.service }} <are_denied>: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
       - alert: LictorFindingCallsDeniedByRule
         expr: 'lictor_finding{code="calls-denied-by-rule", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "calls from <callers> to {{ $labels.service }} are denied: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
+        annotations: {summary: "calls from <callers> to {{ $labels.service }} <are_denied>: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
       - alert: LictorFindingRequestsDenied
         expr: 'lictor_finding{code="requests-denied", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "calls from <callers> to {{ $labels.service }} are denied: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
+        annotations: {summary: "calls from <callers> to {{ $labels.service }} <are_denied>: <reason>", action: "lictor status shows the details; to allow these calls: lictor intentions create <source> {{ $labels.service }}"}
       - alert: LictorFindingJwtRejected
         expr: 'lictor_finding{code="jwt-rejected", severity="problem"}'
         for: 1m

@@ -273,6 +273,19 @@ class Evidence:
             for callee in [item.instance for item in callees] or [""]
         )
 
+    def unconfirmed_nodes(self, service: str) -> list[str]:
+        """Return the nodes on which a service's proxies may not have the current intentions."""
+        nodes = {*self.nodes_of(service), *(row.node.node for row in self.endpoints.get(service, ()))}
+        silent = nodes & {*self.traffic.silent, *self.liveness.failed}
+        return sorted(silent | self._lagging_nodes.get(service, set()))
+
+    @cached_property
+    def _lagging_nodes(self) -> Mapping[str, set[str]]:
+        by_service: dict[str, set[str]] = {}
+        for proxy in self.lagging:
+            by_service.setdefault(proxy.service, set()).add(proxy.node)
+        return by_service
+
     def identities_behind(self, name: str) -> list[str]:
         """Return the identities of a Kubernetes Service's pods, if an upstream or an entry uses its mesh name."""
         proxies = (row.service.proxy for row in self.endpoints.get(name, ()) if row.target_ports)

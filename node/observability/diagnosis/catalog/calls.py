@@ -109,7 +109,7 @@ _NO_INSTANCE = [
     (NODE, [CLOCK_SKEW]),
 ]
 _BY_INTENTION = (CALLS, [INTENTION_MISSING, INTENTION_DENIES])
-_DENIED = "calls from {callers} to {service} are denied: {reason}"
+_DENIED = "calls from {callers} to {service} {are_denied}: {reason}"
 
 # fmt: off
 CALLS_DENIED = Code("calls-denied", "denied", REFUSED, _DENIED, cases=ALLOW_CASES, explained_by=[_BY_INTENTION])
@@ -120,7 +120,7 @@ CALLS_DENIED_BY_RULE = Code(
 REQUESTS_DENIED = Code("requests-denied", "denied", WARNING, _DENIED, cases=ALLOW_CASES)
 CALLS_WERE_DENIED = Code(
     "calls-were-denied", "denied", WARNING,
-    "calls from {callers} to {service} are denied, but none was made in the last {age}: {reason}",
+    "calls from {callers} to {service} {are_denied}, but none was made in the last {age}: {reason}",
     cases=ALLOW_CASES, explained_by=[NOT_ENFORCED, _BY_INTENTION],
 )
 _DENIALS = [CALLS_DENIED, CALLS_DENIED_BY_RULE, REQUESTS_DENIED]

@@ -35,7 +35,7 @@ CHECK_LINK = (
     "reach a cluster that still runs Consul"
 )
 BY_PEERING = (CLUSTER, [PEERING_TERMINATED])
-DENIAL = "{effect}: calls from {source} to {service} are denied: {reason}"
+DENIAL = "{effect}: calls from {source} to {service} {are_denied}: {reason}"
 ALLOW = "to allow these calls: lictor intentions create {source!q} {service!q}"
 REPLACE = "to allow these calls: lictor intentions create -replace {source!q} {service!q}"
 _LISTENER = "listener {listener} of the gateway {gateway}"

@@ -15,6 +15,7 @@ from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, Code, Finding
 from node.observability.diagnosis.instances import gateways_among
 from node.observability.diagnosis.rules import complete_rule, one_line, rule, suggestion
+from node.observability.diagnosis.rules.enforcement import are_denied
 from node.observability.traffic.egress import ExternalServices, destination_of
 from node.observability.traffic.snapshot import ProxyState
 from raftstate.entries.compiler import DEFAULTS, compile_plan
@@ -185,7 +186,10 @@ def denied(
         reason = f"the intention {describe(intention)} denies them"
         if (intention.source_name, intention.destination_name) == (source, target):
             code = codes.INTENTION_DENIES
-    return code(source=source, service=target, effect=effect, reason=reason, **args)
+    if evidence.unconfirmed_nodes(target):
+        effect = f"once the intentions are enforced, {effect}"
+    verdict = are_denied(evidence, target)
+    return code(source=source, service=target, effect=effect, are_denied=verdict, reason=reason, **args)
 
 
 @complete_rule

@@ -10,6 +10,7 @@ from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, WARNING, Finding
 from node.observability.diagnosis.rules import rule
 from node.observability.enforcement_wording import EXPLANATIONS
+from raftstate.model.values.wording import join_names
 
 NORMAL_LAG_S = 2.0
 """A healthy Envoy confirms within this time, with its drain."""
@@ -20,6 +21,13 @@ PROBLEM_LAG_S = 10.0
 def lagging_proxies(evidence: Evidence) -> Iterator[Finding]:
     """The running proxies that are behind."""
     return proxies_behind(proxy for proxy in evidence.lagging if proxy.lag_seconds >= NORMAL_LAG_S)
+
+
+def are_denied(evidence: Evidence, service: str) -> str:
+    """Return what can be said of the calls to a service that the intentions deny."""
+    if nodes := evidence.unconfirmed_nodes(service):
+        return f"should be denied (not confirmed on {join_names(nodes)})"
+    return "are denied"
 
 
 def proxies_behind(proxies: Iterable[ProxyProblem]) -> Iterator[Finding]:

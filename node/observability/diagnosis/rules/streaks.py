@@ -25,6 +25,7 @@ from node.observability.diagnosis.remedies import how_to_allow, location_of, sta
 from node.observability.diagnosis.rules import complete_rule, percent, rule
 from node.observability.diagnosis.rules.calls import ERRORS_MIN, has_errors, is_blackholed, severity_of, upstreams_of
 from node.observability.diagnosis.rules.configuration import external_gateways
+from node.observability.diagnosis.rules.enforcement import are_denied
 from node.observability.traffic.pairs import Pair
 from proxy.message import local_reply
 from raftstate.entries.kinds.http_route import HTTP_ROUTE
@@ -179,6 +180,7 @@ def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
         streak=streak,
         source=source,
         service=service,
+        are_denied=are_denied(evidence, service),
         reason=streak.sample,
         case=how_to_allow(source, service, decision),
     )

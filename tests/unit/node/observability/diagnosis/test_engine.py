@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 
+from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason
 from node.observability.diagnosis import rules
 from node.observability.diagnosis.catalog import UPSTREAM, calls
 from node.observability.diagnosis.engine import trace
 from node.observability.diagnosis.evidence import Decision, Evidence, Servers
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Code, Finding, Subject
 from node.observability.diagnosis.reference import all_codes
+from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, Check
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.findings import app, sidecar, unavailable
@@ -116,6 +118,27 @@ def test_a_denial_is_a_problem_only_while_no_rule_asks_for_it(
     traffic = meshes.traffic([meshes.refused("web", "api", rate)])
     (problem,) = diagnose(traffic, decisions={("web", "api"): decision}).problems
     assert (problem.code, problem.level) == (code.id, level)
+
+
+@pytest.mark.parametrize("rate", [None, 0.0, 5.0])
+@pytest.mark.parametrize("doubt", ["", "lags", "silent", "failed"])
+def test_calls_are_called_denied_only_if_their_destination_has_confirmed_it(doubt: str, rate: float | None) -> None:
+    web = meshes.sidecar("web", "n1") | {"Dependencies": {"Upstreams": [{"Name": "db", "Service": "db"}]}}
+    pairs = [] if rate is None else [meshes.refused("web", "db", rate)]
+    traffic = meshes.traffic(pairs, [web, meshes.sidecar("db", "n2")]) | {"Silent": ["n2"] * (doubt == "silent")}
+    diagnosis = diagnose(
+        traffic,
+        is_complete=True,
+        services=frozenset(("web", "db")),
+        intentions=[Intention("web", "db", action="deny")],
+        decisions={("web", "db"): Decision.DENIED_EXACTLY},
+        lagging=[ProxyProblem("n2", "db-1-proxy", "db", Reason.UNCONFIRMED)] * (doubt == "lags"),
+        checks=[Check("n2", SERF_HEALTH, "serf", CRITICAL)] * (doubt == "failed"),
+    )
+    texts = [finding.text for finding in diagnosis.findings if finding.cause == "denied"]
+    claim = "should be denied (not confirmed on n2)" if doubt else "are denied"
+    assert texts
+    assert all(claim in text for text in texts), texts
 
 
 def test_a_deliberate_denial_is_a_problem_once_other_calls_fail_because_of_it() -> None:
