@@ -21,6 +21,7 @@ INTERNAL = "internal"
 UNSUPPORTED = "unsupported"
 UNKNOWN_METHOD = "unknown-method"
 UNKNOWN_KIND = "unknown-kind"
+NO_PROTOCOL = "no-protocol"
 ACLS_DISABLED = "acls-disabled"
 PERMISSION_DENIED = "permission-denied"
 TOKEN_NOT_FOUND = "token-not-found"  # noqa: S105 - not a secret

@@ -89,6 +89,7 @@ ELSEWHERE = {
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
     "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in e2e/telemetry/
+    "GET /v1/history/deletion",  # in tests/ui/test_results.py
     "GET /v1/history/import", "PUT /v1/history/import",  # in e2e/consul/test_import_again.pytest_history.py
     "PUT /v1/mesh/verdicts",  # in test_access_hidden
     "GET /v1/connect/enforcement",  # in e2e/authorization/test_enforcement.py

@@ -185,7 +185,7 @@ NOT_READ = {
 NOT_READ |= {"/v1/operator/audit-log", "/v1/operator/audit-log/verify"}  # tests/e2e/telemetry/test_audit_log.py
 NOT_READ |= {"/v1/history", "/v1/history/undo/{index}", "/v1/history/purge"}  # tests/e2e/telemetry/
 NOT_READ |= {"/v1/history/import"}  # tests/e2e/consul/test_import_again.pytest_history.py
-NOT_READ |= {"/v1/history/restore"}
+NOT_READ |= {"/v1/history/restore", "/v1/history/deletion"}
 NOT_READ |= {"/v1/operator/join-tokens", "/v1/operator/host-tokens"}  # tests/security/test_hosts.py
 NOT_READ |= {"/v1/operator/node-ca"}  # of servers with a node CA: tests/security/test_joining.py
 

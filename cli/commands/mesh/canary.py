@@ -265,6 +265,8 @@ def _print_details(status: CanaryStatus) -> None:
         f"p50 {status['P50Margin']} and p95 {status['P95Margin']}, after a warm-up of {status['WarmUp']}"
     )
     echo()
+    if status["State"] in ("promoted", "rolled-back"):
+        echo("The figures at the end of the rollout, which are no longer updated:")
     rows = [("stable", *_figures(status["Stable"])), ("canary", *_figures(status["Canary"]))]
     print_table(("Version", "Healthy", "Calls", "Errors", "p50", "p95", "4xx"), rows)
 

@@ -1287,12 +1287,14 @@ class MeshStatus(TypedDict):
 class MeshTraffic(TypedDict):
     """`node.api.http.responses.mesh.MeshTraffic`."""
 
+    AuditedServices: NotRequired[list[str]]
     DeniedLookups: NotRequired[list[DeniedLookup]]
     DifferingSettings: NotRequired[list[DifferingSetting]]
     Egress: NotRequired[list[EgressRow]]
     ExpiringTokens: NotRequired[list[ExpiringToken]]
     FailingJobs: NotRequired[list[FailingJob]]
     KubernetesServices: NotRequired[list[Figures]]
+    Late: NotRequired[list[str]]
     Latencies: NotRequired[list[ServiceLatency]]
     LossyLinks: NotRequired[list[LinkLoss]]
     OwnSettings: NotRequired[list[OwnSettings]]
@@ -1302,6 +1304,7 @@ class MeshTraffic(TypedDict):
     Silent: list[str]
     TrustingNodes: NotRequired[list[str]]
     UnappliedSettings: NotRequired[list[UnappliedSetting]]
+    UnreportedServices: NotRequired[list[str]]
 
 
 class Migration(TypedDict):

@@ -10,10 +10,11 @@ from typing import Any
 import msgspec
 
 from node.backend.protocol.reports import RouteTraffic
+from node.observability.diagnosis.catalog.configuration import HOST_NOT_COVERED
 from node.observability.diagnosis.declared import LISTENER, SERVICE, listener_label, object_id
 from node.observability.diagnosis.findings import FAILING, UNKNOWN, WORKING, ObjectState
 from node.observability.traffic.route_traffic import summed_traffic
-from raftstate.entries.certificate_status import CertificateStatus, status_field
+from raftstate.entries.certificate_status import CertificateStatus, certificate_covers, status_field
 from raftstate.entries.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.entries.gateway_rules import compiled_rule
 from raftstate.entries.gateway_status import Entries
@@ -201,6 +202,8 @@ class GatewayViews:
         for name, entry in attached:
             if hosts := common_hosts(listener.hostname, getattr(entry, "hostnames", ())):
                 route = self._route(ROUTES[listener.protocol].name, name, entry, hosts if is_http else ())
+                if self._fails_only_elsewhere(route, listener):
+                    route = msgspec.structs.replace(route, health=_health_by_parts(route, health))
                 if gateway.kind == INGRESS:
                     service = route.rules[0].services[0]
                     route = msgspec.structs.replace(route, kind="", name=service.name, health=service.health)
@@ -218,6 +221,15 @@ class GatewayViews:
             traffic=rates(*traffic_by_route),
             unmatched=rates(NO_ROUTE) if is_http else None,
         )
+
+    def _fails_only_elsewhere(self, route: RouteView, listener: Listener) -> bool:
+        """Whether a route's fault is a hostname that only the certificates of another listener lack."""
+        state = self._states.get(object_id(route.kind, route.name))
+        if state is None or state.because or state.cause != HOST_NOT_COVERED.cause:
+            return False
+        refs = listener.tls.certificates if listener.tls is not None else ()
+        names = frozenset(host for ref in refs for host in self._certificate(ref.kind, ref.name).hosts)
+        return not refs or all(certificate_covers(names, host) for host in route.hostnames)
 
     def _unattached(self, gateway: str, listeners: Sequence[ListenerView]) -> Iterator[RouteView]:
         attached = {(route.kind, route.name) for listener in listeners for route in listener.routes}
@@ -261,6 +273,12 @@ class GatewayViews:
             acme = "Waiting"
         hosts = details.get("Hosts") or self.entries.get((kind, name), {}).get("Hosts") or ()
         return CertificateView(kind, name, self._health(kind, name), tuple(hosts), details.get("Expires", ""), acme)
+
+
+def _health_by_parts(route: RouteView, listener: Health) -> Health:
+    """Return the worst health among a route's listener and services."""
+    parts = [listener, *(item.health for rule in route.rules for item in rule.services if item.weight)]
+    return next((part for state in (FAILING, UNKNOWN) for part in parts if part.state == state), Health(WORKING))
 
 
 def _with_overall_health(gateway: GatewayView) -> GatewayView:

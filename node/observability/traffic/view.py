@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from node.backend.interface import Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import GetTraffic
+from raftstate.model.rows.intention import AUDIT
 
 POLL_INTERVAL_S = 1.0
 WATCHED_S = 12.0
@@ -17,6 +19,14 @@ FRESH_S = 3.0
 """How long it takes for all sidecars to report after a long period without readers."""
 FAILURE_DELAY_S = 1.5
 """How long it takes for new failures to be reported while there are readers."""
+
+
+def service_modes(sidecars: Sequence[Mapping[str, Any]]) -> dict[str, list[str]]:
+    """Return the fields of the traffic that say how whole services work. They name no instance and no node."""
+    return {
+        "AuditedServices": sorted({row["Service"] for row in sidecars if row.get("Intentions") == AUDIT}),
+        "UnreportedServices": sorted({row["Service"] for row in sidecars if not row.get("ReportsCalls", True)}),
+    }
 
 
 class MeshView:

@@ -62,6 +62,7 @@ from node.observability.traffic.breakdown import (
 )
 from node.observability.traffic.call_memory import PAGE_ROWS, known_since
 from node.observability.traffic.history import History, HistoryPart, ServiceHistory, service_history
+from node.observability.traffic.ledger import WINDOW_S
 from node.observability.traffic.merge import seen_of, service_latencies, traffic_of, traffic_pairs
 from node.observability.traffic.route_traffic import routes_by_gateway
 from node.observability.traffic.uncounted import UncountedCaller, uncounted_callers
@@ -154,6 +155,7 @@ class MeshTraffic:
         self._gathered: dict[str, _LastReport] = {}
         """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
         self._history = History(time.time())
+        self._watched_since = 0.0
         self._watched_until = 0.0
         self._pod_identities = pod_identities
         self._requested = WatchedServices(WATCHER_TTL_S)
@@ -241,6 +243,8 @@ class MeshTraffic:
     def _watch(self, breakdowns: tuple[str, ...] = ()) -> None:
         """Have the agents report often."""
         first_watcher = self._now() >= self._watched_until
+        if first_watcher:
+            self._watched_since = self._now()
         self._watched_until = self._now() + WATCHER_TTL_S
         if self._watched.add(breakdowns, self._now()) or first_watcher:
             self._release_all()
@@ -379,9 +383,11 @@ class MeshTraffic:
                 latest[node] = _Row(node, started_at - kept.at, kept.report)
         recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
         self._gathered = {node: _LastReport(started_at - latest[node].age_s, latest[node].report) for node in recent}
-        reports = [
-            (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
-        ]
+        late = {node for node in recent if self._is_late(latest[node])}
+        current = {
+            node: _without_rates(latest[node].report) if node in late else latest[node].report for node in recent
+        }
+        reports = [(node, current.get(node) or _without_live_data(row.report)) for node, row in latest.items()]
         pairs: list[dict[str, Any]] = []
         for batch in batched(traffic_pairs(reports), GATHERED_PAIRS_MAX, strict=False):
             if pairs:
@@ -389,13 +395,18 @@ class MeshTraffic:
             pairs += batch
         self._latest = reports, set(self._agents()) - recent
         self._reported_at = {node: started_at - row.age_s for node, row in latest.items()}
-        self._cached_traffic = traffic_of(*self._latest, pairs)
+        self._cached_traffic = traffic_of(*self._latest, pairs) | {"Late": sorted(late)}
         self._cached_by_service = {
             "Latencies": service_latencies([report for _, report in reports]),
             "KubernetesServices": await kubernetes_services((report for _, report in reports), self._pod_identities),
         }
         now = self._now()
         self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
+
+    def _is_late(self, row: _Row) -> bool:
+        """Whether a report was due so long ago that its rates say nothing about the last seconds."""
+        unanswered_s = min(row.age_s, self._now() - self._watched_since)
+        return unanswered_s > self._report_interval_s() + WINDOW_S
 
     async def _rows_of(self, server: tuple[str, str], request: GetTraffic) -> list[_Row]:
         """Return another server's reports; none if it is unreachable. Each may have thousands of requests."""
@@ -477,22 +488,28 @@ class MeshTraffic:
         return asyncio.get_running_loop().time()
 
 
-def _without_live_data(report: AgentTraffic) -> AgentTraffic:
-    """Return what is kept from a silent agent's report: the service pairs that it saw, and its totals."""
+def _without_rates(report: AgentTraffic) -> AgentTraffic:
+    """Return a report without the figures of its pairs' last seconds."""
     pairs = (
         msgspec.structs.replace(
             pair,
-            active=0,
             calls_per_s=0.0,
             errors_per_s=0.0,
             refusals_per_s=0.0,
             tcp_bytes_per_s=0,
             latency=(),
             fine_latency=NO_LATENCY,
-            recent_calls=0,
-            recent_errors=0,
         )
         for pair in report.pairs
+    )
+    return msgspec.structs.replace(report, pairs=tuple(pairs))
+
+
+def _without_live_data(report: AgentTraffic) -> AgentTraffic:
+    """Return what is kept from a silent agent's report: the service pairs that it saw, and its totals."""
+    pairs = (
+        msgspec.structs.replace(pair, active=0, recent_calls=0, recent_errors=0)
+        for pair in _without_rates(report).pairs
     )
     egress = (
         msgspec.structs.replace(row, counts=msgspec.structs.replace(row.counts, active=0)) for row in report.egress

@@ -9,7 +9,7 @@ from typing import Any
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.api.http.requests.context import Context, LocalReads
 from node.backend.acl.reading import FilteredBackend, Reader
-from node.observability.traffic.view import MeshView
+from node.observability.traffic.view import MeshView, service_modes
 from raftstate.model.rows.catalog import Check
 from raftstate.model.values.clusters import split_qualified_name
 
@@ -104,6 +104,7 @@ class FilteredTraffic(MeshView):
                 if self._may_read("node", row["Node"]) and self._may_read("service", row["Service"])
             ],
             "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
+            "Late": [node for node in value.get("Late", ()) if self._may_read("node", node)],
             "Egress": [row for row in value.get("Egress", ()) if self._may_read("service", row["Source"])],
             "Latencies": [row for row in value.get("Latencies", ()) if self._may_read_pair(row["Service"])],
             "KubernetesServices": [
@@ -136,7 +137,8 @@ class FilteredTraffic(MeshView):
             ],
         }
         self.filtered = any(len(rows) < len(value.get(name, ())) for name, rows in visible.items())
-        return index, value | visible
+        of_readable_services = [row for row in value["Sidecars"] if self._may_read("service", row["Service"])]
+        return index, value | visible | service_modes(of_readable_services)
 
     @property
     def is_fresh(self) -> bool:

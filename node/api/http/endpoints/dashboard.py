@@ -28,7 +28,7 @@ from raftstate.entries.gateway_status import Entries
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.model.proxy.breakdown import node_in
 from raftstate.model.proxy.external import GatewayLink
-from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
+from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY, SIDECAR_SUFFIX
 from raftstate.model.values.clusters import split_qualified_name
 
 EXTERNAL = "external"
@@ -40,7 +40,7 @@ async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     try:
         return json_response(await call_operator(ctx.unfiltered, rpc))
     except Refused:  # by another datacenter
-        return json_response(ServiceHistory())
+        return json_response(ServiceHistory(), headers=filtered_by_acls(True))
 
 
 async def breakdown(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -74,7 +74,10 @@ async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def service_kinds(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Map each gateway's name to its kind, and each external service's name to ``external``."""
+    """Map each gateway's name to its kind, and each external service's name to ``external``.
+
+    If some nodes are hidden, it also has the other readable services, with an empty kind. The catalog may omit them.
+    """
     entries = await entries_of(ctx.backend, mode="stale")
     kinds = await _gateway_kinds(ctx, entries)
     external = [
@@ -82,7 +85,16 @@ async def service_kinds(ctx: Context, request: web.Request) -> web.StreamRespons
     ]
     for name, kind in kinds.items():
         external += await _external_services(ctx, kind, name)
-    return json_response(dict.fromkeys(sorted(external), EXTERNAL) | kinds)
+    body = dict.fromkeys(await _readable_services(ctx), "") | dict.fromkeys(sorted(external), EXTERNAL) | kinds
+    return json_response(body, headers=filtered_by_acls(ctx.reader is not None and not ctx.sees_whole_catalog))
+
+
+async def _readable_services(ctx: Context) -> list[str]:
+    """Return the services that the token may read, unless it sees all their instances anyway."""
+    if ctx.reader is None or ctx.reader.can_read_all("node"):
+        return []
+    registered = (await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw
+    return sorted(name for name in registered if ctx.may_read("service", name) and not name.endswith(SIDECAR_SUFFIX))
 
 
 async def _gateway_response(ctx: Context, only: str) -> web.StreamResponse:

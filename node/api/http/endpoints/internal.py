@@ -41,6 +41,8 @@ class ServiceSummary(TypedDict):
     ConnectedWithProxy: bool
     Unreachable: int
     """Healthy instances whose sidecar is critical, so that the mesh cannot reach them."""
+    InMaintenance: int
+    """Those of ``ChecksCritical`` that are in maintenance mode."""
 
 
 class NeighbourIntention(TypedDict):
@@ -101,6 +103,7 @@ def _summary(name: str, rows: list[InstanceHealth], unreachable: Container[tuple
         "Unreachable": sum(
             row.status() != CRITICAL and (row.node.node, row.service.id) in unreachable for row in rows
         ),
+        "InMaintenance": sum(row.in_maintenance() for row in rows),
     }
 
 

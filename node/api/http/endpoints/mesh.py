@@ -10,19 +10,29 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.reads.observed_calls import observed_calls
+from node.api.http.reads.tap_limits import is_unreported, may_read_requests
 from node.api.http.requests.context import ACL_READ, FILTER, OPERATOR_READ, Context, Routes, requires_write
-from node.api.http.requests.errors import BadRequest
+from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.requests.options import path_part, read_options
 from node.api.http.responses.mesh import MeshSeen, MeshTokens, MeshTraffic
 from node.api.http.responses.respond import filtered_by_acls, json_response, query_headers
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import GetTokenUsers, ReadTap, TapReply, TapRequest
+from node.observability.traffic.view import service_modes
 from raftstate.model.proxy.traffic import Tap
+from raftstate.model.reason_codes import NO_PROTOCOL, REASON_HEADER
+from raftstate.model.values.input_warnings import WARNING_HEADER
 from raftstate.model.wire import to_json, to_msgpack
 
 routes = Routes("mesh", read=FILTER, write=FILTER)
 TAP_POLL_S = 0.3
 _STATUS = re.compile(r"[1-5](xx|[0-9]{2})|0")
+_METHOD = re.compile(r"[A-Z0-9_-]+")
+_NO_PROTOCOL = (
+    "the protocol is tcp or not declared, so a tap sees only connections, without paths, methods or statuses. "
+    'To see requests, set Protocol = "http" in the service-defaults entry'
+)
+_UNREPORTED = "Envoy cannot be tapped, so the calls that it receives do not appear. Use its access log"
 _FILTERS = ("source", "path", "method", "status")
 
 
@@ -33,7 +43,8 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
     index, value = await ctx.mesh.read(options.min_index, options.wait_s)
     contact = ctx.backend.contact()
     headers = query_headers(index, contact.known_leader, contact.last_contact_ms, "stale")
-    return json_response(value, headers=headers | filtered_by_acls(ctx.mesh.filtered))
+    body = service_modes(value["Sidecars"]) | value
+    return json_response(body, headers=headers | filtered_by_acls(ctx.mesh.filtered))
 
 
 @routes.add("GET", "/v1/mesh/tokens", access=ACL_READ, response=MeshTokens)
@@ -58,10 +69,12 @@ async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Stream the calls to a service, or through a gateway, as JSON lines. Empty lines are keepalives.
 
-    ``?source=&path=&method=&status=`` filter the calls.
+    ``?source=&path=&method=&status=`` filter the calls. A filter that cannot match is refused, and a warning says
+    what the tap cannot see.
     """
     spec = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
+    response.headers.extend(await _limits(ctx, spec))
     reply = await _read_tap(ctx, TapRequest(spec))
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
@@ -70,6 +83,18 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(TAP_POLL_S)
         reply = await _read_tap(ctx, TapRequest(spec, reply.after))
     return response
+
+
+async def _limits(ctx: Context, spec: Tap) -> list[tuple[str, str]]:
+    """Return the headers that say what a tap cannot see. Raises HttpError if its filters need that."""
+    headers = []
+    if not await may_read_requests(ctx, spec.service):
+        if spec.path or spec.method or spec.status not in ("", "0"):
+            raise HttpError(400, f"this filter cannot match: {_NO_PROTOCOL}", reason=NO_PROTOCOL)
+        headers += [(WARNING_HEADER, _NO_PROTOCOL), (REASON_HEADER, NO_PROTOCOL)]
+    if await is_unreported(ctx, spec.service):
+        headers.append((WARNING_HEADER, _UNREPORTED))
+    return headers
 
 
 async def _read_tap(ctx: Context, request: TapRequest) -> TapReply:
@@ -87,4 +112,13 @@ def _tap(request: web.Request) -> Tap:
     service = path_part(request, "service", "service name")
     path = query.get("path", "")
     method = query.get("method", "").upper()
-    return Tap(uuid.uuid4().hex, service, query.get("source", ""), path, method, status)
+    source = query.get("source", "")
+    if path and not path.startswith("/"):
+        raise BadRequest("path must begin with a slash, such as /orders")
+    if "?" in path or path.endswith("*"):
+        raise BadRequest("path is a literal prefix, and a tap sees no query: remove the * or the part from ?")
+    if method and not _METHOD.fullmatch(method):
+        raise BadRequest("method must be one HTTP method, such as GET")
+    if "*" in source or "," in source:
+        raise BadRequest("source must be one service, instance or address: omit it to see all callers")
+    return Tap(uuid.uuid4().hex, service, source, path, method, status)

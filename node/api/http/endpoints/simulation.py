@@ -102,6 +102,8 @@ class _Result(NamedTuple):
     effects: list[Effect]
     known_since: float
     """Earlier calls to an affected service are lost; 0 if none within the period is."""
+    is_filtered: bool = False
+    """Whether the token may not see some of the affected services, or some of their callers."""
 
 
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, response=list[Effect])
@@ -124,7 +126,7 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         unchecked = shared.unchecked if may_narrow else {}
         if shared.results or unchecked:
             result = _combined({ctx.datacenter: result} | shared.results, unchecked)
-    headers = filtered_by_acls(any(effect.reason == HIDDEN for effect in result.effects))
+    headers = filtered_by_acls(result.is_filtered or any(effect.reason == HIDDEN for effect in result.effects))
     headers |= {CALLS_SINCE_HEADER: time_text(result.known_since) or ALL_CALLS, ENTRIES_JUDGED_HEADER: "true"}
     return json_response(await _encoded(result.effects), headers=headers)
 
@@ -240,7 +242,8 @@ async def _predict(
     visible = {name: item for name, item in known.services.items() if viewer.sees_service(name)}
     lost = max((item.known_since for item in visible.values()), default=0.0)
     found |= dict.fromkeys((*viewer.anonymized(doubts), *effects))
-    return _Result(list(found), min(lost, now) if lost > since else 0.0)
+    is_filtered = not (all(map(viewer.sees_service, services or ())) and all(map(viewer.sees, known.pairs)))
+    return _Result(list(found), min(lost, now) if lost > since else 0.0, is_filtered)
 
 
 async def _affected(prediction: Prediction, pairs: list[RememberedPair]) -> list[RememberedPair]:
@@ -258,7 +261,8 @@ def _combined(by_datacenter: Mapping[str, _Result], unchecked: Mapping[str, str]
     for name, result in by_datacenter.items():
         effects += (msgspec.structs.replace(effect, datacenter=name) for effect in result.effects)
     effects += (unchecked_effect(name, error) for name, error in unchecked.items())
-    return _Result(effects, max(result.known_since for result in by_datacenter.values()))
+    known_since = max(result.known_since for result in by_datacenter.values())
+    return _Result(effects, known_since, any(result.is_filtered for result in by_datacenter.values()))
 
 
 async def _egress_effects(

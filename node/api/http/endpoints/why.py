@@ -143,7 +143,8 @@ async def _respond(ctx: Context, reason: Reason, **details: object) -> web.Strea
     recent = await recent_changes(collector_of(ctx), reason.objects, reason.cause)
     details |= recent.fields
     reason = replace(reason, text=with_display_names(reason.text))
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], **details))
+    body = from_fields_of(Why, reason, status=CAUSES[reason.cause], **details)
+    return json_response(body, headers=filtered_by_acls(not collector_of(ctx).sees_everything))
 
 
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -178,4 +179,5 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
         )
         for route, (reason, gates) in zip(routes, results, strict=True)
     ]
-    return json_response(rows, headers=filtered_by_acls(len(routes) < len(all_routes)))
+    hides_causes = bool(routes) and not collector_of(ctx).sees_everything
+    return json_response(rows, headers=filtered_by_acls(hides_causes or len(routes) < len(all_routes)))

@@ -81,6 +81,15 @@ class HistoryListing(Wire, frozen=True):
     """With ``more``: the ``before`` of the next page."""
 
 
+class DeletionForecast(Wire, frozen=True):
+    """What the history would keep of a deletion."""
+
+    keeps_values: bool
+    lost: list[Obstacle]
+    """The first of the objects that it would not keep even then."""
+    lost_count: int
+
+
 class UndoResult(Wire, frozen=True):
     """What an undo would do, or has done. Both lists have only the first items."""
 

@@ -133,6 +133,12 @@ class MeshTraffic(TypedDict):
     Sidecars: list[ProxyState]
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
+    Late: NotRequired[list[str]]
+    """The nodes that are not yet silent, but whose reports are too old for their rates to be included."""
+    AuditedServices: NotRequired[list[str]]
+    """The services with a sidecar in audit mode, even if the token may not read that sidecar's node."""
+    UnreportedServices: NotRequired[list[str]]
+    """Likewise, the services with a sidecar that does not report the calls that it allows."""
     Egress: NotRequired[list[EgressRow]]
     ExpiringTokens: NotRequired[list[ExpiringToken]]
     UnappliedSettings: NotRequired[list[UnappliedSetting]]

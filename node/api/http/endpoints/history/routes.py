@@ -12,8 +12,8 @@ from node.api.http.endpoints.audit_log import limit_parameter, time_parameter
 from node.api.http.endpoints.liveness import outage_of
 from node.api.http.requests.context import COMMAND, FILTER, OPERATOR_WRITE, Context, Routes
 from node.api.http.requests.errors import BadRequest
-from node.api.http.responses.history import HistoryListing, UndoResult
-from node.api.http.responses.respond import json_response
+from node.api.http.responses.history import DeletionForecast, HistoryListing, UndoResult
+from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.backend.acl.tokens import caller_token
 from node.backend.protocol import history_rpcs as rpcs
 from node.backend.protocol.declarations import call_operator
@@ -39,7 +39,7 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     Filters: ``object``, ``prefix``, ``search``, ``service``, ``kind``, ``author``, ``operation``, ``since``,
     ``until``, ``before``, ``limit``. ``?brief`` omits the values.
     """
-    from node.api.http.endpoints.history.rendering import render_listing
+    from node.api.http.endpoints.history.rendering import is_restricted, render_listing
 
     _require_only(request, *_FILTERS, "limit", "brief", "stale")
     query = rpcs.ListHistory(
@@ -58,7 +58,21 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     if outage not in ("", NO_SERVER):  # no election can help, and the search would wait for its whole timeout
         raise NoLeader(f"No cluster leader: {outage}", lost_quorum=True)
     entries = msgspec.convert(await call_operator(ctx.unfiltered, query), rpcs.Entries)
-    return json_response(await render_listing(ctx, request, entries))
+    listing = await render_listing(ctx, request, entries)
+    return json_response(listing, headers=filtered_by_acls(is_restricted(request)))
+
+
+@routes.add("GET", "/v1/history/deletion", response=DeletionForecast)
+async def deletion(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """What an undo could not bring back after the deletion of an ``object``, or of the keys with a ``prefix``."""
+    from node.api.http.endpoints.history.deletion import forecast
+
+    _require_only(request, "object", "prefix")
+    selector = _plan_selector(request)
+    if len(selector.objects) != 1 and not selector.prefix.startswith(f"{rpcs.KEY}/"):
+        raise BadRequest("specify one object, or a prefix of keys such as key/app/")
+    result, is_filtered = await forecast(ctx, selector)
+    return json_response(result, headers=filtered_by_acls(is_filtered))
 
 
 @routes.add("GET", "/v1/history/undo/{index}", response=UndoResult)
@@ -93,9 +107,11 @@ async def _respond(ctx: Context, request: web.Request, wanted: rpcs.PlanUndo) ->
     from node.api.http.endpoints.history.undo import Undo
 
     work = Undo(ctx, request, replace(wanted, reviewed=_number(request, "reviewed")))
-    if request.method != "PUT":
-        return json_response(await work.plan())
-    return json_response(await work.run(is_partial=_switch(request, "partial")))
+    if request.method == "PUT":
+        result = await work.run(is_partial=_switch(request, "partial"))
+    else:
+        result = await work.plan()
+    return json_response(result, headers=filtered_by_acls(result.restricted))
 
 
 def _undo_of(request: web.Request) -> rpcs.PlanUndo:

@@ -12,6 +12,7 @@ from raftstate.model.proxy.breakdown import BY_INSTANCE, BreakdownRow
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_msgpack
 from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import serving
 
 DESTINATION = {"Addresses": ["pay.example"], "Port": 443}
 RULE = {
@@ -80,3 +81,46 @@ async def test_figures_name_only_the_services_and_nodes_that_a_token_may_read(tm
             assert "secret" not in visible
         await held
         assert "Latencies" not in await node.backend.mesh.traffic(GetTraffic()), "0.6.0 agents would not filter them"
+
+
+async def test_a_token_without_nodes_sees_its_service_and_its_audit_mode(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        for name in ("api", "bank"):
+            row = {"Node": "far", "Address": "10.0.0.7", "Service": {"Service": name}}
+            await ask(node, "PUT", "/v1/catalog/register", ROOT, json=row)
+        sidecars = tuple(SidecarState(name, name, True, mode="audit") for name in ("api", "bank"))
+        report = Report(to_msgpack(AgentTraffic(sidecars=sidecars)), "n1")
+        held = asyncio.ensure_future(node.backend.mesh.report(report))
+        await asyncio.sleep(0)
+        token = await token_with(node.backend, 'service "api" { policy = "read" }')
+        traffic = json.loads((await ask(node, "GET", "/v1/mesh/traffic", token))[1])
+        assert (traffic["AuditedServices"], traffic["Sidecars"]) == (["api"], [])
+        assert json.loads((await ask(node, "GET", "/v1/internal/ui/service-kinds", token))[1]) == {"api": ""}
+        held.cancel()
+
+
+PERMISSIONS = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+READ_REQUESTS = (
+    {"Kind": "service-defaults", "Name": "api", "Protocol": "grpc"},
+    {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+    {"Kind": "api-gateway", "Name": "api"},
+)
+
+
+async def test_a_tap_says_what_it_can_see(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+
+        async def tap(query: str) -> tuple[int, str]:
+            async with node.http.get(f"{node.url}/v1/mesh/tap/api?{query}") as response:
+                return response.status, response.headers.get("X-Lictor-Reason", "")
+
+        assert [await tap(query) for query in ("", "source=web", "status=0")] == [(200, "no-protocol")] * 3
+        assert [await tap(query) for query in ("status=5xx", "path=/a", "method=GET")] == [(400, "no-protocol")] * 3
+        for query in ("path=a", "path=/a/*", "path=/a%3Fb", "method=GET,PUT", "source=*"):
+            assert await tap(query) == (400, "bad-request")
+        for entry in READ_REQUESTS:
+            await node.put("/v1/config", entry)
+            assert await tap("status=5xx") == (200, ""), entry
+            await ask(node, "DELETE", f"/v1/config/{entry['Kind']}/{entry['Name']}", "")
+        await node.put("/v1/connect/intentions/exact?source=web&destination=api", {"Permissions": PERMISSIONS})
+        assert await tap("status=5xx") == (200, "")

@@ -92,7 +92,7 @@ def test_a_services_own_errors_are_not_blamed_on_occasional_rejections() -> None
     [
         ("connect-failed", "start the application"),
         ("no-response", "may be hung"),
-        ("server-error", "-status 5xx"),
+        ("server-error", "watch its calls"),
         ("injected-fault", "stop the test"),
         ("invalid-response", "watch its calls"),
     ],
@@ -105,7 +105,7 @@ def test_the_remedy_follows_the_reason_code_and_not_the_text(reason: str, advice
 
 def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
     for reason, remedy in (
-        (SERVER_ERROR, "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
+        (SERVER_ERROR, "check the application's log, and watch its calls: lictor tap api"),  # it has no protocol
         (
             INJECTED_FAULT,
             "to stop the test early: lictor config delete -kind request-tests -name api",
@@ -416,3 +416,20 @@ def test_a_lost_quorum_has_the_one_remedy_that_fits(is_local: bool, is_port_clos
     (one,) = found(servers=Servers(frozenset(["s2"]), "no leader"), probed_servers=[down], is_local=is_local)
     assert one.remedy.startswith(remedy)
     assert "; if" not in one.remedy
+
+
+def test_an_ejected_instance_is_named_once() -> None:
+    out = {
+        "Service": "api",
+        "Instance": "api-2",
+        "Reason": "api-2 refused the call",
+        "Until": meshes.time_text(-20.0),
+    }
+    (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("web") | {"LeftOut": [out]}]))
+    assert one.text.startswith("api-2 refused the call: ")
+
+
+def test_a_filter_by_status_is_advised_if_the_service_has_a_protocol() -> None:
+    entries = {("service-defaults", "api"): {"Protocol": "http"}}
+    (one,) = found([meshes.pair("web", "api", 10.0, 5.0, errors=5.0)], entries=entries)
+    assert one.remedy.endswith("lictor tap api -status 5xx")

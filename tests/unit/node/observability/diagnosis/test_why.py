@@ -127,7 +127,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "errors",
         {"pair": meshes.pair("web", "api", 50.0, errors=49.0)},
         "98 % of the calls from web to api are failing; last error: api-1 answered 500",
-        "lictor tap api -status 5xx",
+        "watch its calls: lictor tap api",
     ),
     (
         "limited",

@@ -93,3 +93,19 @@ async def test_the_reports_of_a_stopped_server_last_until_they_are_stale(monkeyp
     held.cancel()
     for mesh in (other, asker):
         await mesh.close()
+
+
+async def test_the_rates_of_an_agent_that_stops_reporting_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [1000.0]
+    monkeypatch.setattr(MeshTraffic, "_now", staticmethod(lambda: now[0]))
+    mesh = MeshTraffic("s1", nobody, lambda: (), lambda: ("a",))
+    held = asyncio.ensure_future(mesh.report(report("a", 1)))
+    await asyncio.sleep(0)
+    seen = []
+    for _ in range(2):  # nobody has watched before the first, so its report was not due
+        now[0] += 14
+        found = await mesh.traffic(GetTraffic())
+        seen.append((found["Pairs"][0]["CallsPerSecond"], found["Late"], found["Silent"]))
+    assert seen == [(1.0, [], []), (0.0, ["a"], [])]
+    held.cancel()
+    await mesh.close()

@@ -31,7 +31,7 @@ function serviceList(describe) {
     const signature = [...failing, describe(gap), ...names, ...kinds].join("\n");
     if (drawn === signature) return;
     drawn = signature;
-    const link = (name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name, kinds.has(name) && ` (${KIND_NAMES[kinds.get(name)]})`);
+    const link = (name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name, Boolean(kinds.get(name)) && ` (${KIND_NAMES[kinds.get(name)]})`);
     patch(
       element,
       names.length > 0 && h("summary", {}, `${plural(names.length, "service")} ${describe(gap)}`, failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
