@@ -19,7 +19,7 @@ from node.server.backend.handed_over_streams import RETRY_S
 from node.server.backend.lag_monitor import BEHIND_AFTER_S, INTERVAL_S, LEADER_SEARCH_S
 from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack
-from raftstate.state.store import Store
+from raftstate.state.machine import StateMachine
 from tests.support.timing.virtual_time import in_virtual_time
 
 NOTICED_S = 2 * INTERVAL_S + BEHIND_AFTER_S + 0.1
@@ -40,7 +40,7 @@ class Follower:
         self.waits = []
         self.reads = self
         self.source = self
-        self.machine = SimpleNamespace(store=Store())
+        self.machine = StateMachine()
         seen = SimpleNamespace(required_for=lambda name: self.seen_index)
         parts = (self, self, self, SimpleNamespace(seen=seen), None, None)
         self.backend = ServerBackend(*parts, remote=None, node="s2", datacenter="dc1", has_own_data=has_own_data)
