@@ -66,4 +66,4 @@ def test_the_gate_gets_the_files_that_have_changed_or_read_the_manual(tree, caps
 
 
 def test_a_test_file_that_has_changed_since_a_release_is_found():
-    assert "upgrades/test_running_envoys.py" in changed_files(PREVIOUS.commit, TESTS)
+    assert "authorization/test_external_authz.py" in changed_files(PREVIOUS.commit, TESTS)
