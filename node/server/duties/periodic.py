@@ -70,6 +70,7 @@ async def track_rollouts(
     peering: PeeringService,
     clock: TrustedTime,
     actions: Actions,
+    has_caught_up: Callable[[], bool],
 ) -> None:
     """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
     now = asyncio.get_running_loop().time
@@ -77,7 +78,8 @@ async def track_rollouts(
         await asyncio.sleep(REPORT_INTERVAL_S)
         try:
             await certificates.stored_ca()
-            renewal.announce(certificates.trust())
+            if has_caught_up() or not certificates.adds_trust():  # a restarted server begins with an older state
+                renewal.announce(certificates.trust())
             if duties.leading:
                 servers = [member.id for member in backend.replica.members()]
                 clusters = [f"datacenter {name}" for name in federation.without_node_ca()]

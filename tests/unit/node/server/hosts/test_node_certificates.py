@@ -22,6 +22,7 @@ from node.security.ca.key_ring import KeyRing
 from node.security.tls.certificates import create_csr, create_node_ca
 from node.security.tls.contexts import Peer
 from node.security.tls.join_tokens import create_token
+from node.server.duties import periodic
 from node.server.hosts.agent_reports import LaggingNodes
 from node.server.hosts.join_tokens import JoinTokens
 from node.server.hosts.node_certificates import NodeCertificates
@@ -182,3 +183,21 @@ async def test_a_leak_does_not_resume_the_replacement_of_lictor_secure(tmp_path:
     await servers.replace_derived_ca()
     assert "IsResumed" not in await servers.rotate(ReplaceLeakedNodeCa())
     assert await finish_replacement(servers) == 2
+
+
+@pytest.mark.parametrize("has_caught_up", [False, True])
+async def test_a_restarted_server_does_not_trust_a_dropped_ca_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_caught_up: bool
+) -> None:
+    files = create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    await servers.rotate(ReplaceLeakedNodeCa())
+    files.ca.write_text((await servers.required_ca()).trusted[1])
+    announced: list[str] = []
+    follower: Any = SimpleNamespace(leading=False, announce=announced.append)
+    monkeypatch.setattr(periodic, "REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr(periodic, "rounds", lambda: range(1))
+    await periodic.track_rollouts(
+        follower, follower, follower, servers, follower, follower, follower, follower, follower, lambda: has_caught_up
+    )
+    assert announced == [servers.trust()] * has_caught_up
