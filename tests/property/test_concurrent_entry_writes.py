@@ -108,6 +108,7 @@ async def _leader_with(commands: list[c.Command]) -> Leader:
     return leader
 
 
+@pytest.mark.slow
 async def test_racing_writes_get_the_verdicts_of_consecutive_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan_limits, "PLAN_PARTS_MAX", PARTS_MAX)
     seen = Counter[str]()

@@ -301,6 +301,7 @@ async def test_a_restarted_server_learns_the_reports_again(tmp_path: Path) -> No
         await mesh.enforced("intentions", "confirm")
 
 
+@pytest.mark.slow
 async def test_federated_datacenters_are_asked_too(tmp_path: Path) -> None:
     primary = dict.fromkeys(("dc1", "dc2"), 'primary_datacenter = "dc1"')
     async with site(tmp_path, datacenters=2, clients=0, settings=primary) as mesh:
@@ -319,6 +320,7 @@ async def test_federated_datacenters_are_asked_too(tmp_path: Path) -> None:
         assert "datacenter dc2" in await mesh.behind("identity", "revoke", "-service", "cron")
 
 
+@pytest.mark.slow
 async def test_a_rule_for_an_instance_without_its_own_certificate_is_not_enforced(tmp_path: Path) -> None:
     revoke = ("identity", "revoke", "-service-id")
     async with site(tmp_path) as mesh:
@@ -398,6 +400,7 @@ async def test_a_replaced_process_counts_while_it_drains(tmp_path: Path) -> None
             await mesh.enforced(*DENY)
 
 
+@pytest.mark.slow
 async def test_a_report_that_arrives_late_does_not_replace_a_newer_one(tmp_path: Path, monkeypatch) -> None:
     """A server that was paused reads the reports of agents that have since moved to another server."""
     sent = []

@@ -2,7 +2,7 @@
 
 import pytest
 
-pytestmark = [pytest.mark.quick, pytest.mark.mesh(servers=3, clients=2)]
+pytestmark = pytest.mark.mesh(servers=3, clients=2)
 
 
 @pytest.fixture(scope="module")
@@ -30,10 +30,12 @@ def hosts_reached(mesh):
     return {mesh.services["web"].upstream("api").get("/host").text for _ in range(30)}
 
 
+@pytest.mark.quick
 def test_calls_are_balanced_across_hosts(mesh):
     assert hosts_reached(mesh) == {"client-1", "client-2"}
 
 
+@pytest.mark.quick
 def test_any_node_answers(mesh):
     for name, writer in mesh.nodes.items():
         assert writer.api.request("PUT", "/v1/kv/last-writer", name).json()
@@ -41,6 +43,7 @@ def test_any_node_answers(mesh):
             assert reader.api.get("/v1/kv/last-writer?raw").text == name
 
 
+@pytest.mark.quick
 def test_the_catalog_intentions_and_ca_root_survive_the_leader(mesh):
     def state():
         paths = ("catalog/service/api", "connect/intentions", "connect/ca/roots")
@@ -64,6 +67,7 @@ def test_a_minority_cannot_write(mesh):
     assert minority.run("kv get -wait 30s -keys side/").stdout == "side/majority\n"
 
 
+@pytest.mark.quick
 def test_calls_leave_an_unhealthy_replica(mesh, folders):
     (folders / "1/health").unlink()
     mesh.wait()
@@ -74,6 +78,7 @@ def test_calls_leave_an_unhealthy_replica(mesh, folders):
     assert hosts_reached(mesh) == {"client-1", "client-2"}
 
 
+@pytest.mark.quick
 def test_calls_leave_a_dead_host(mesh):
     with mesh.nodes["client-2"].kill(host=True):
         assert hosts_reached(mesh) == {"client-1"}

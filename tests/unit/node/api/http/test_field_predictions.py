@@ -233,6 +233,7 @@ FROM_INGRESS: Cases = [
     ],
     ids=["nothing", "strict", "canary", "gateway", "ingress"],
 )
+@pytest.mark.slow
 async def test_a_field_is_in_doubt_for_the_calls_in_its_scope(
     tmp_path: Path, stored: list[Entry], cases: Cases
 ) -> None:
