@@ -44,6 +44,7 @@ async def test_every_page_and_write_uses_the_selected_datacenter(fed: Federation
     await expect(page.get_by_role("link", name="only-in-dc2")).to_have_attribute("href", re.compile(r"\?dc=dc2$"))
     await expect(page.get_by_role("link", name="only-in-dc1")).to_have_count(0)
     await expect(page).to_have_title("Services · dc2 · Lictor")
+    await expect(page.get_by_role("combobox", name="Datacenter")).to_be_focused()
 
     requests: list[str] = []
     failures: list[str] = []

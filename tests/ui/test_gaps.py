@@ -143,3 +143,20 @@ async def test_nothing_stays_healthy_once_the_node_is_gone(browser: Browser, nod
             await expect(page.locator(".pulse")).to_have_text("Status unknown")
             await expect(page.get_by_role("main")).not_to_contain_text(claim)
             await page.context.set_offline(False)
+
+
+async def test_a_figure_cannot_be_drawn_without_its_state(browser: Browser, node: Node) -> None:
+    script = """async () => {
+      const { figureText } = await import("/ui/assets/parts/figure.js");
+      const gaps = [null, { isHidden: true }, { isStale: true }, { isFailure: true }, undefined];
+      const draw = (gap, value) => {
+        try { return figureText(gap && { ...gap, text: "Why." }, value); } catch (error) { return error.name; }
+      };
+      return [7, 0].map((value) => gaps.map((gap) => draw(gap, value)));
+    }"""
+    async with tab(browser, node.url) as page:
+        await page.goto("/ui/sessions")
+        assert await page.evaluate(script) == [
+            ["7", "7 partial", "7 stale", "unknown", "TypeError"],
+            ["0", "hidden", "0 stale", "unknown", "TypeError"],
+        ]

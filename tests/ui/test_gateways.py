@@ -19,6 +19,7 @@ from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node
+from tests.support.gateways.ingress import certificate_for
 from tests.ui import meshes
 from tests.ui.gateways import RATE_LIMITED, add_gateways, add_routes, requests, route, rule
 from tests.ui.site import backend_of
@@ -129,6 +130,9 @@ async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> No
     await expect(tap.get_by_role("alert")).to_contain_text("status must be")
     await tap.get_by_label("Status").fill("5xx")
     await tap.get_by_label("Status").press("Enter")
+    await expect(tap.get_by_role("alert")).to_contain_text("this filter cannot match")
+    await tap.get_by_role("button", name="Declare that cart speaks HTTP").click()
+    await page.get_by_role("button", name="Declare", exact=True).click()
     await expect(tap.get_by_role("status")).to_have_text("Waiting for calls…")
     calls = [
         TappedCall(
@@ -154,8 +158,10 @@ async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> No
     failed = replace(calls[0], grpc_status="INTERNAL")
     await call_operator(shop.backend, ReportCalls(to_msgpack([failed])))
     await expect(tap.locator("tbody tr").first.locator(".badge.bad")).to_have_text("INTERNAL")
+    await tap.get_by_label("Method").fill("PUT")
     await tap.get_by_role("button", name="Stop tap").click()
     await expect(tap.get_by_role("status")).to_have_text("Stopped.")
+    await expect(tap.locator("tbody tr")).to_have_count(100)
 
 
 async def test_a_narrow_token_sees_the_listeners_but_no_routes(browser: Browser, tmp_path: Path) -> None:
@@ -304,3 +310,20 @@ async def test_each_filter_counts_the_routes_that_it_lists(gateways: Node, page:
 async def test_a_terminating_gateway_with_calls_is_not_listed_as_idle(gateways: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     await expect(page.locator(".idle a")).to_have_text(["legacy (Ingress gateway)"])
+
+
+async def test_a_route_fails_only_at_the_listener_whose_certificate_lacks_its_host(
+    gateways: Node, page: Page
+) -> None:
+    other = certificate_for("other.example")
+    certificate = {"Kind": "inline-certificate", "Name": "other"}
+    listeners = [{"Name": "https", "Port": 443, "TLS": {"Certificates": [certificate]}}, {"Name": "http", "Port": 80}]
+    await gateways.put(
+        "/v1/config", certificate | {"Certificate": other.certificate, "PrivateKey": other.private_key}
+    )
+    await gateways.put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": listeners})
+    await gateways.put("/v1/config", route("both", "both.example", rule("/", {"cart": 1}), listener=""))
+    await page.goto("/ui/gateways/edge")
+    for listener, state in (("https", "Failing"), ("http", "Working")):
+        routes = page.get_by_role("region", name=f"Listener {listener}", exact=True).locator(".route")
+        await expect(routes.filter(has_text="both.example").filter(has_text=state)).to_have_count(1)

@@ -13,13 +13,14 @@ from typing import Any
 import aiohttp
 import pytest
 import pytest_asyncio
-from playwright.async_api import Browser, Locator, Page, expect
+from playwright.async_api import Browser, Locator, Page, Route, expect
 
 from tests.support.datacenters.status import PRIMARY_IS_DC1
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.nodes.small_mesh import poll
 from tests.ui.broken import Web
+from tests.ui.figures import Reader, unfounded
 from tests.ui.forms import click, control
 from tests.ui.guarded import follow_link, tab
 
@@ -125,7 +126,8 @@ async def test_the_preview_and_the_allow_button_agree_with_the_calls(
         preview = await edit_rule(page, service, "Denied")
         await expect(preview).to_contain_text(re.compile(f"(Blocks live|May block) calls.*→ {service}"))
         await click(page, "Save")
-        await site.until_calls_get(service, 403)
+        await expect(page.locator("#toasts")).to_contain_text(f"web → {service}: enforced on 1 proxy")
+        assert await site.status_of(service) == 403
         await follow_link(page, f"/ui/services/{service}")
         await click(page, f"Allow web to call {service}")
         await click(page.get_by_role("dialog"), "Allow")
@@ -186,11 +188,81 @@ async def test_the_preview_offers_to_record_and_knows_of_audit_mode(browser: Bro
         await expect(preview).to_contain_text("Blocks calls once audit mode ends")
         await expect(page.get_by_role("dialog")).to_contain_text("Denials are not enforced")
         await click(page, "Save")
-        await expect(page.locator(".toast.warn")).to_contain_text("api is in audit mode")
+        await expect(page.locator(".toast.warn")).to_contain_text("applied, but denied calls still pass")
         await expect(page.get_by_role("button", name=re.compile("^web → api: denied.*not enforced"))).to_be_visible()
         assert await site.status_of("api") == 200
     await site.rule("web", "api", "allow")
     await site.set_mode("api", "enforce")
+
+
+async def token_for(site: Site, service: str, more: str = "") -> str:
+    """Return a token that may write one service, and read no node."""
+    rules = f'service "{service}" {{ policy = "write" {more} }}'
+    policy = await site.dc1.put("/v1/acl/policy", {"Name": f"only-{service}-{len(more)}", "Rules": rules})
+    return str((await site.dc1.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}))["SecretID"])
+
+
+async def test_a_token_without_nodes_sees_audit_mode_and_that_callers_are_hidden(
+    browser: Browser, site: Site
+) -> None:
+    await site.set_mode("api", "audit")
+    async with tab(browser, site.url(), await token_for(site, "api", 'intentions = "write"')) as page:
+        await page.goto("/ui/services")
+        await page.get_by_role("link", name="api", exact=True).click()
+        await expect(page.get_by_role("main")).to_contain_text("Denials are not enforced: api is in audit mode.")
+        preview = await edit_rule(page, "api", "Denied")
+        await expect(preview).to_contain_text("This preview may be incomplete")
+    await site.set_mode("api", "enforce")
+
+
+async def stays_unfounded(shown: Reader, whole: Reader) -> dict[str, tuple[str, str]]:
+    """Two pages read live traffic at different times, so a figure is wrong only if it still is after an update."""
+    wrong = unfounded(await shown.figures(), await whole.figures())
+    for _ in range(3):
+        if wrong:
+            await whole.page.wait_for_event("response", lambda response: "/v1/mesh/status" in response.url)
+            again = unfounded(await shown.figures(), await whole.figures())
+            wrong = {label: texts for label, texts in again.items() if label in wrong}
+    return wrong
+
+
+async def test_each_figure_of_a_one_service_token_is_right_or_marked(browser: Browser, site: Site) -> None:
+    async with AsyncExitStack() as stack:
+        tokens = [site.dc1.token, await token_for(site, "web"), await token_for(site, "api")]
+        whole, *teams = [Reader(await stack.enter_async_context(tab(browser, site.url(), one))) for one in tokens]
+        for reader in (whole, *teams):
+            await reader.page.goto("/ui/sessions")
+        wrong = {}
+        marked = 0
+        for url in [*await whole.views(), "/ui/services/web"]:
+            await whole.open(url)
+            for number, team in enumerate(teams):
+                await team.open(url)
+                marked += sum(one.is_marked for one in (await team.figures()).values())
+                wrong[url, number] = await stays_unfounded(team, whole)
+    assert not any(wrong.values()), "\n".join(f"{place}: {figures}" for place, figures in wrong.items() if figures)
+    assert marked > 20, "the figures were not found"
+
+
+async def test_each_figure_is_right_or_marked_while_a_request_fails(browser: Browser, site: Site) -> None:
+    async def fail(route: Route) -> None:
+        await route.fulfill(status=500, body="the disk is on fire")
+
+    async with tab(browser, site.url(), site.dc1.token) as first, tab(browser, site.url(), site.dc1.token) as second:
+        whole = Reader(first)
+        failing = Reader(second)
+        for page in (first, second):
+            await page.goto("/ui/sessions")
+        wrong = {}
+        for url in await whole.views():
+            await whole.open(url)
+            for path in sorted(whole.paths) if await whole.figures() else ():
+                await second.route(re.compile(re.escape(path) + r"(\?|$)"), fail)
+                await failing.open(url)
+                wrong[url, path] = await stays_unfounded(failing, whole)
+                await second.unroute_all()
+    assert not any(wrong.values()), "\n".join(f"{place}: {figures}" for place, figures in wrong.items() if figures)
+    assert len(wrong) > 40, "the views were not found"
 
 
 @pytest.mark.parametrize(("datacenter", "query"), [("dc1", ""), ("dc2", "?dc=dc1")])

@@ -26,7 +26,7 @@ export class ApiError extends Error {
 }
 
 /**
- * Events for the page frame: `access` (see `access`), `quorum` (see `quorum`), `token` (the user has changed it),
+ * Events for the page frame: `access` (see `access`), `quorum` (see `quorum`), `token` (it has changed),
  * `written` (detail: the server's warnings, or null) and `state` (detail: the error of a request that is retried, or null).
  */
 export const events = new EventTarget();
@@ -36,6 +36,10 @@ export const access = { on: false };
 
 /** `lost`: why there is no leader, or empty if there is one. Without a leader, reads are stale. */
 export const quorum = { lost: "" };
+
+let pageSignal = null;
+/** Set the signal that is aborted when the user leaves the current view. */
+export const setPageSignal = (signal) => (pageSignal = signal);
 
 let promptForToken = async () => false;
 let pendingPrompt = null;
@@ -50,7 +54,12 @@ export const token = {
   get: () => sessionStorage.getItem(TOKEN) ?? "",
   /** The login that created the token, as JSON; null if it was pasted. */
   login: () => sessionStorage.getItem(LOGIN),
-  set(secret, login = null) {
+  set(secret) {
+    token.store(secret);
+    events.dispatchEvent(new Event("token"));
+  },
+  /** Like `set`, for a page that is about to be left. */
+  store(secret, login = null) {
     if (login) sessionStorage.setItem(LOGIN, login);
     else sessionStorage.removeItem(LOGIN);
     if (secret) sessionStorage.setItem(TOKEN, secret);
@@ -64,31 +73,47 @@ export function path(texts, ...values) {
   return texts.reduce((result, text, n) => result + encodeURIComponent(values[n - 1]) + text);
 }
 
-/** Return `{ data, gap }` for a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. `anonymous`: send none. `missing`: a 404 is null. */
-export const read = async (url, options = {}) => replyOf(url, await request("GET", url, options));
+/**
+ * Return `{ data, gap }` for a GET. Throws ApiError.
+ *
+ * `quiet`: do not prompt for a token on a 403. `anonymous`: send none. `secret`: send this one. `missing`: a 404 is null.
+ * Without a `signal`, it belongs to the current view, and never returns if the user leaves that. The frame passes null.
+ */
+export const read = (url, options = {}) => readForView("GET", url, options);
 
 /** Like `read`, but return only the data. Do not conclude from it that something does not exist. */
 export const get = async (url, options) => (await read(url, options)).data;
 
 /** Like `read`, for a PUT that writes nothing, such as a validation. */
-export const evaluate = async (url, body, options = {}) => replyOf(url, await request("PUT", url, { ...options, body }));
+export const evaluate = (url, body, options = {}) => readForView("PUT", url, { ...options, body });
 
-/** Write with a PUT, POST or DELETE, and return the decoded response. Throws ApiError. The options are those of `read`; the `anonymous` steps of a login are no writes. */
+/** Write with a PUT, POST or DELETE, and return the decoded response. Throws ApiError. The options are those of `read`, and its request `id`. The `anonymous` steps of a login are no writes. */
 export async function send(method, url, body, options = {}) {
-  const response = await request(method, url, { ...options, body });
+  const response = await request(method, url, { ...options, body, isWrite: true });
   if (!options.anonymous) events.dispatchEvent(new CustomEvent("written", { detail: response.headers.get("X-Lictor-Warning") }));
   return decode(response);
 }
 
 /** Read a stream of JSON lines until it ends, and call `onItems` with each batch, which may be empty. Throws ApiError. */
-export async function stream(url, onItems, signal) {
-  const reader = (await request("GET", url, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
+export async function stream(url, onItems, { signal, onHeaders }) {
+  const response = await request("GET", url, { signal });
+  onHeaders(response.headers);
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let partial = ""; ; ) {
     const { done, value } = await reader.read().catch(interrupted);
     if (done) return;
     const lines = (partial + value).split("\n");
     partial = lines.pop();
     onItems(lines.filter(Boolean).map((line) => JSON.parse(line)));
+  }
+}
+
+async function readForView(method, url, options) {
+  const view = options.signal === undefined ? pageSignal : null;
+  try {
+    return await replyOf(url, await request(method, url, options));
+  } finally {
+    if (view?.aborted) await new Promise(() => {}); // so that no dialog or message appears on the next view
   }
 }
 
@@ -130,10 +155,11 @@ async function request(method, url, options) {
   }
 }
 
-async function fetchWithToken(method, url, { signal, body, quiet, missing, anonymous }) {
+async function fetchWithToken(method, url, { signal, body, quiet, missing, anonymous, secret: tried, id, isWrite }) {
   for (;;) {
-    const secret = token.get();
+    const secret = tried ?? token.get();
     const headers = secret && !anonymous ? { "X-Consul-Token": secret } : {};
+    if (id) headers["X-Lictor-Request-Id"] = id;
     const isRawBody = body === undefined || typeof body === "string" || body instanceof Blob;
     let response;
     try {
@@ -148,16 +174,18 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing, anony
       if (signal?.aborted) throw error;
       throw new ApiError(0, "This node is not responding.");
     }
-    const outdated = secret !== token.get();
-    if (outdated && method === "GET" && !quiet) continue; // it shows what the previous token may see
+    const outdated = !tried && secret !== token.get();
+    if (outdated && !isWrite) continue; // it shows what the previous token may see
+    if (outdated && response.ok) throw new ApiError(0, "The change was stored with the previous token, so its result is not shown.");
     if (!outdated) recordAclHeaders(response);
     if (response.ok || (missing && response.status === 404)) return response;
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
     const reason = response.headers.get("X-Lictor-Reason") ?? "";
     // A request about a deleted token fails just like one that is made with it.
     if (reason === "token-not-found" && OTHER_TOKEN.test(url) && (await ownTokenStatus()) !== 403) throw new ApiError(404, "This token has expired or was deleted.");
-    if (response.status === 403 && !quiet) {
-      if (secret !== token.get()) continue; // the token has changed since
+    const hasChanged = !tried && secret !== token.get();
+    if (hasChanged && !isWrite) continue;
+    if (response.status === 403 && !quiet && !hasChanged) {
       const isRevoked = secret && reason === "token-not-found";
       if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
       if (isRevoked || (!secret && reason !== "cross-site" && (await ownTokenStatus()) !== 401)) {
@@ -171,7 +199,7 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing, anony
 }
 
 /** 403 means that this tab's token is not valid, and 401 that ACLs are disabled. */
-const ownTokenStatus = () => get("/v1/acl/token/self", { quiet: true }).then(() => 200, (error) => error.status);
+const ownTokenStatus = () => get("/v1/acl/token/self", { quiet: true, signal: null }).then(() => 200, (error) => error.status);
 
 function recordAclHeaders(response) {
   if (access.on || !response.headers.has("X-Consul-Default-ACL-Policy")) return;

@@ -14,22 +14,25 @@
 // `page.root` is an empty container, `page.params` are the path's parameters, `page.signal` is aborted when the user leaves.
 // `page.follow` is `follow`, and the frame says what ACLs hide from it. With the option `optional`, a request that is
 // refused does not fail the page: the data is null, and the gap says why.
-// An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
+// An error that `show` throws is shown in place of the content. `page.go("/ui/keys")` navigates after an action, unless the
+// user has left meanwhile. Ordinary links navigate too.
 // Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
-import { access, ApiError, events, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
+import "./focus.js";
+import { hasTypedSinceAction } from "./action.js";
+import { access, ApiError, events, get, setPageSignal, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
 import { inDatacenter, selected } from "./datacenters/selected.js";
 import { remoteBanner, selector } from "./datacenters/selector.js";
 import { fill, h, patch } from "./dom.js";
 import { hasUnsaved } from "./editing/guard.js";
-import { follow } from "./follow.js";
+import { follow, nextToken } from "./follow.js";
 import { gapOfError } from "./gaps.js";
 import { currentLogin, loginButtons, logOut } from "./login.js";
-import { dialog, mayDiscard } from "./parts/dialog.js";
+import { closeDialogs, dialog, mayDiscard } from "./parts/dialog.js";
 import { field, form } from "./parts/form.js";
 import { icon } from "./parts/icon.js";
 import { failed, loading } from "./parts/states.js";
 import { plural } from "./parts/format.js";
-import { toast } from "./parts/toast.js";
+import { closeToasts, toast } from "./parts/toast.js";
 import { pollStatus, onStatus, onStatusError } from "./status.js";
 
 // Path, module in views/, and navigation label and icon. A path without a label belongs to the entry above it.
@@ -84,7 +87,8 @@ async function open() {
   navigation = new AbortController();
   const { signal } = navigation;
   shownUrl = location.href;
-  dispatchEvent(new Event("lictor:navigate"));
+  setPageSignal(signal);
+  closeDialogs();
   const parts = location.pathname.replace(/^\/ui\/?|\/$/g, "").split("/").map(decode);
   if (!parts[0]) return go(`/ui/${VIEWS[0][0]}`, { replace: true });
   const [view, params] = VIEWS.map((one) => [one, match(one[0], parts)]).find(([, found]) => found) ?? [];
@@ -110,9 +114,21 @@ async function open() {
     else root.prepend(fill(failure, failed(error))); // what was typed stays
   }
   const hidden = new Map();
-  showHidden([]);
+  function forgetToken() {
+    failure.remove();
+    hidden.clear();
+    showHidden([]);
+  }
+  forgetToken();
+  events.addEventListener("token", forgetToken, { signal });
   const page = {
     root, params, signal, title,
+    /** Return whether it has navigated. */
+    async go(to, options) {
+      if (signal.aborted || (hasTypedSinceAction() && !(await mayDiscard()))) return false;
+      go(to, options);
+      return true;
+    },
     async follow(url, onData, { optional, signal: own = signal, ...options } = {}) {
       function update(data, gap) {
         root.querySelector(":scope > .loading")?.remove();
@@ -120,11 +136,14 @@ async function open() {
         showHidden([...new Set(hidden.values())].filter(Boolean));
         if (!isFailed) onData(data, gap);
       }
-      try {
-        await follow(url, update, own, options);
-      } catch (error) {
-        if (optional && error instanceof ApiError) onData(null, gapOfError(error));
-        else fail(error);
+      while (!own.aborted) {
+        try {
+          await follow(url, update, own, options);
+        } catch (error) {
+          if (optional && error instanceof ApiError) onData(null, gapOfError(error));
+          else fail(error);
+          await nextToken(own);
+        }
       }
     },
   };
@@ -284,8 +303,22 @@ function showHidden(texts) {
   patch(filteredBanner, texts.length > 0 && [icon("access"), h("p", {}, `Some results are hidden. ${texts.join(" ")} `, button)]);
 }
 
+/** Whether a write is waiting for a token. Its view and its dialog must stay. */
+let isWriteWaiting = false;
+
+// Nothing that the previous token has loaded may stay. Under an unsaved form, the view reads its data again instead.
+events.addEventListener("token", () => {
+  latest = null;
+  showStatus();
+  closeToasts();
+  if (isWriteWaiting) return;
+  if (hasUnsaved()) closeDialogs((one) => !hasUnsaved(one));
+  else open();
+});
+
 /** Ask for a token, and return whether it changed. `reason`: a sentence that explains the prompt. `writing`: a write is waiting for it. */
 async function askForToken(reason = "", writing = false) {
+  isWriteWaiting = writing;
   const changed = await dialog("Access token", (close) => [
     reason && h("p", { class: "hint" }, reason),
     currentLogin() && h("p", {}, `You are logged in with ${currentLogin().label}.`),
@@ -298,32 +331,37 @@ async function askForToken(reason = "", writing = false) {
         }),
       ],
       action: token.get() ? "Change" : "Use token",
-      submit: async ({ secret }) => {
-        if (!secret) await logOut();
-        const before = [token.get(), token.login()];
-        token.set(secret.trim());
-        try {
-          if (secret) await get("/v1/acl/token/self", { quiet: true });
-        } catch (error) {
-          if (error.status !== 404) { // 404: the secret of this node's acl_token_file, which is not a cluster token
-            token.set(...before);
-            throw error.status === 403 ? new Error(`This token is not valid in ${selected ? `datacenter ${selected}` : "this cluster"}.`) : error;
-          }
-        }
+      submit: async ({ secret: pasted }) => {
+        const secret = await checkedSecret(pasted);
         close(true);
+        if (secret) token.set(secret);
+        else await logOut();
       },
       cancel: close,
       edited: () => false, // a secret is pasted, and easily pasted again
     }),
-    token.get() && h("button", { class: "link", type: "button", onclick: () => logOut().then(() => close(true)) }, currentLogin() ? "Log out" : "Forget the token"),
+    token.get() && h("button", { class: "link", type: "button", onclick: () => (close(true), logOut()) }, currentLogin() ? "Log out" : "Forget the token"),
   ]);
-  if (changed) events.dispatchEvent(new Event("token"));
-  if (changed && !writing && !hasUnsaved() && !document.querySelector("dialog[open]")) open(); // otherwise only live data reloads
+  isWriteWaiting = false;
   return changed === true;
 }
 onTokenNeeded(askForToken);
 
-const showPlace = () => get("/v1/agent/self", { quiet: true })
+/** Return a pasted secret without the quotes and spaces around it. Throws if it is not valid. */
+async function checkedSecret(pasted) {
+  const secret = pasted.replace(/^[\s\p{Quotation_Mark}\p{Cf}]+|[\s\p{Quotation_Mark}\p{Cf}]+$/gu, "");
+  const [foreign] = secret.match(/[^ -~]/u) ?? [];
+  if (foreign) throw new Error(`A token cannot contain the character ${foreign}. Copy it again, as plain text.`);
+  try {
+    if (secret) await get("/v1/acl/token/self", { quiet: true, secret, signal: null });
+  } catch (error) {
+    if (error.status === 403) throw new Error(`This token is not valid in ${selected ? `datacenter ${selected}` : "this cluster"}.`);
+    if (error.status !== 404) throw error; // 404: the secret of this node's acl_token_file, which is not a cluster token
+  }
+  return secret;
+}
+
+const showPlace = () => get("/v1/agent/self", { quiet: true, signal: null })
   .then(({ Config }) => fill(nodeLabel, selected && "Through ", Config.Datacenter, h("span", {}, " · "), Config.NodeName))
   .catch(() => fill(nodeLabel, location.host));
 events.addEventListener("token", showPlace);
@@ -354,7 +392,7 @@ addEventListener("popstate", async () => {
 });
 document.addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey) return;
-  const search = main.querySelector("[data-search]");
+  const search = [...main.querySelectorAll("[data-search]")].find((one) => one.checkVisibility());
   if (!search) return;
   event.preventDefault();
   search.focus();

@@ -6,6 +6,8 @@
 // Attributes: null, undefined and false omit one, true sets an empty one; `on…` takes a function, `style` an
 // object of custom properties, `data` an object of data attributes. Children: nodes, texts, numbers, lists of them;
 // null, undefined and false are skipped. An `href` that starts with /ui/ stays in the selected datacenter.
+// An `onclick` or `onsubmit` that returns a promise does not run again until that has settled; see action.js.
+import { act } from "./action.js";
 import { inDatacenter } from "./datacenters/selected.js";
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -48,7 +50,11 @@ function listen(element, type, handler) {
   element.addEventListener(type, dispatch);
 }
 
-const dispatch = (event) => handlers.get(event.currentTarget)?.[event.type]?.(event);
+function dispatch(event) {
+  const handler = handlers.get(event.currentTarget)?.[event.type];
+  if (handler && ["click", "submit"].includes(event.type)) act(event, handler);
+  else handler?.(event);
+}
 
 /** Replace what an element contains. For live updates, use `patch`. */
 export function fill(element, ...children) {
@@ -97,6 +103,7 @@ function patchNode(node, pattern) {
   for (const name of new Set([...node.getAttributeNames(), ...pattern.getAttributeNames()])) {
     const value = pattern.getAttribute(name);
     if (name === "open" || value === node.getAttribute(name)) continue; // the user opens and closes details
+    if (name === "tabindex" && node === document.activeElement) continue; // it would lose the focus
     if (name === "style") node.style.cssText = pattern.style.cssText; // the page's policy forbids the attribute
     else if (value === null) node.removeAttribute(name);
     else node.setAttribute(name, value);

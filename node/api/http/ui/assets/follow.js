@@ -103,11 +103,15 @@ function setConnectionError(url, problem) {
   events.dispatchEvent(new CustomEvent("state", { detail: [...connectionErrors.values()][0] ?? null }));
 }
 
+/** Wait until the token changes, or `signal` is aborted. */
+export const nextToken = (signal) => until(signal, (done, ended) => events.addEventListener("token", done, { signal: ended }));
+
 async function whenVisible(signal) {
   while (document.hidden && !signal.aborted) await until(signal, (done, ended) => document.addEventListener("visibilitychange", done, { signal: ended }));
 }
 
-const sleep = (ms, signal) => until(signal, (done) => setTimeout(done, ms));
+/** Wait for a time, or until `signal` is aborted. */
+export const sleep = (ms, signal) => until(signal, (done) => setTimeout(done, ms));
 
 /** Wait until `signal` is aborted, or `start` calls its first argument. Its second is aborted when the wait ends. */
 function until(signal, start) {

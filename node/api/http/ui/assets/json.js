@@ -24,6 +24,23 @@ const keepLargeIntegers = (key, value, context) => (context && Number.isInteger(
 /** Like `JSON.parse`. */
 export const parseJson = (text) => (LARGE_INTEGER.test(text) ? JSON.parse(text, keepLargeIntegers) : JSON.parse(text));
 
+/** A string, an empty object or array, a punctuation mark, or another value. */
+const TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
+
+/** Indent valid JSON. Only its white space changes: parsing it would reorder numeric keys, and drop repeated ones. */
+export function formatJson(text) {
+  let depth = 0;
+  const newLine = (change) => `\n${"  ".repeat((depth += change))}`;
+  function spaced(token) {
+    if (token === "{" || token === "[") return token + newLine(1);
+    if (token === "}" || token === "]") return newLine(-1) + token;
+    if (token === ",") return token + newLine(0);
+    if (token === ":") return ": ";
+    return token.startsWith('"') ? token : token.replace(/\s/g, "");
+  }
+  return text.match(TOKEN).map(spaced).join("");
+}
+
 /** Return the message of a text's syntax error, without the excerpt that follows it; "" if there is none. */
 function errorOf(text) {
   try {

@@ -54,17 +54,19 @@ export async function finishLogin() {
   if (!params.get("code")) throw new Error(`The provider rejected the login: ${params.get("error_description") || params.get("error") || "it returned no code"}`);
   const body = { AuthMethod: method, State: state, Code: params.get("code"), ClientNonce: nonce };
   const { SecretID } = await send("POST", inDc("/v1/acl/oidc/callback", dc), body, ANONYMOUS);
-  token.set(SecretID, JSON.stringify({ label, dc }));
+  token.store(SecretID, JSON.stringify({ label, dc }));
   location.replace(back);
 }
 
 /** Forget the token. If a login created it, delete it too. */
 export async function logOut() {
   const login = currentLogin();
+  let problem = "";
   try {
     if (login) await send("POST", inDc("/v1/acl/logout", login.dc), undefined, { quiet: true });
   } catch (error) {
-    if (error.reason !== "token-not-found") toast(`This tab has forgotten the token, but could not delete it: ${error.message}`, "bad");
+    if (error.reason !== "token-not-found") problem = error.message;
   }
   token.set("");
+  if (problem) toast(`This tab has forgotten the token, but could not delete it: ${problem}`, "bad");
 }

@@ -1,19 +1,20 @@
 // Policies: the list, and an editor whose rules the server validates as the user types.
-import { evaluate, get, path, send } from "../api.js";
+import { evaluate, path, read, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { checkedText } from "../editing/checked.js";
 import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { gapOfError } from "../gaps.js";
+import { figure } from "../parts/figure.js";
 import { field, form } from "../parts/form.js";
 import { plural } from "../parts/format.js";
 import { historyButton } from "../history/list.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, asTyped, listLink } from "./grants.js";
 
-const MANAGEMENT = "00000000-0000-0000-0000-000000000001";
+/** What each built-in policy grants, by its ID. */
+const BUILT_IN = new Map([["00000000-0000-0000-0000-000000000001", "everything"], ["00000000-0000-0000-0000-000000000002", "read access"]]);
 const FRESH = 'service "web" {\n  policy = "write"\n}\nkey_prefix "web/" {\n  policy = "read"\n}\n';
 const EXAMPLES = [
   ['service "web" { policy = "write" }', "register web and get its sidecar's certificate"],
@@ -37,7 +38,7 @@ export const policyTable = {
 
 /** Show a policy, or the form for a new one if there is no ID. */
 export async function editPolicy(page, id) {
-  const fixed = id === MANAGEMENT;
+  const fixed = BUILT_IN.has(id);
   const name = field("name", "Name", { required: true });
   const description = field("description", "Description", { lines: 2 });
   const rules = checkedText({
@@ -45,6 +46,7 @@ export async function editPolicy(page, id) {
     hint: "HCL or JSON",
     lines: 14,
     async validate(text) {
+      if (fixed) return "These rules are built in.";
       if (!text.trim()) return "Without rules the policy grants nothing.";
       try {
         await evaluate("/v1/batch/check", [{ Policy: { Name: "checked", Rules: text } }]);
@@ -73,21 +75,22 @@ export async function editPolicy(page, id) {
     if (id) return mine.save(`Policy ${row.Name}`, () => send("PUT", "/v1/batch", [{ Policy: { ID: id, Datacenters: datacenters, ...row }, Index: mine.index() }]));
     const made = await send("PUT", "/v1/acl/policy", row);
     toast(`Policy ${made.Name} created`);
-    go(accessLink("policy", made.ID), { replace: true });
+    page.go(accessLink("policy", made.ID), { replace: true });
   }
 
   const remove = mine.deleteButton({
     name: (row) => row.Name,
+    object: (row) => `policy/${row.Name}`,
     effect: () => "Tokens that use it lose its permissions immediately.",
     scope: () => scopeNote(true),
     write: (row) => send("PUT", "/v1/batch", [{ Verb: "delete", Policy: { ID: id }, Index: row.ModifyIndex }]),
-    then: () => go(listLink("policies")),
+    then: () => page.go(listLink("policies")),
   });
 
   page.title(id ? "Policy" : "New policy", id && historyButton(() => `policy/${mine.row()?.Name}`), id && !fixed && remove);
-  const element = form({ fields: [name, description, rules], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, edited: mine.edited, cancel: () => go(listLink("policies")) });
+  const element = form({ fields: [name, description, rules], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, edited: mine.edited, cancel: () => page.go(listLink("policies")) });
   if (fixed) {
-    fill(element.querySelector(".actions"), h("p", { class: "hint" }, "This policy is built in. It grants everything."));
+    fill(element.querySelector(".actions"), h("p", { class: "hint" }, `This policy is built in, and cannot be changed. It grants ${BUILT_IN.get(id)}.`));
     for (const input of element.querySelectorAll("input, textarea")) input.readOnly = true;
   }
   const here = h("span", {}, id ? "Policy" : "New policy");
@@ -102,8 +105,9 @@ export async function editPolicy(page, id) {
   }
 
   async function countUsers() {
-    const held = await Promise.all(["tokens", "roles"].map((what) => get(path`/v1/acl/${what}?policy=${id}`, { signal: page.signal, quiet: true })));
-    return `${plural(held[0].length, "token")} and ${plural(held[1].length, "role")}`;
+    const [tokens, roles] = await Promise.all(["tokens", "roles"].map((what) => read(path`/v1/acl/${what}?policy=${id}`, { quiet: true })));
+    const counted = ({ data, gap }, noun) => figure(gap, data.length, (number) => plural(number, noun));
+    return [counted(tokens, "token"), " and ", counted(roles, "role")];
   }
 
   function update(row) {

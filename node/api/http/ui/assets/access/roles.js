@@ -1,7 +1,6 @@
 // Roles: the list, and an editor for a role's grants.
 import { send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
@@ -45,20 +44,21 @@ export async function editRole(page, id) {
     if (id) return mine.save(`Role ${row.Name}`, () => send("PUT", "/v1/batch", [{ Role: { ID: id, ...row }, Index: mine.index() }]));
     const made = await send("PUT", "/v1/acl/role", row);
     toast(`Role ${made.Name} created`);
-    go(accessLink("role", made.ID), { replace: true });
+    page.go(accessLink("role", made.ID), { replace: true });
   }
 
   const remove = mine.deleteButton({
     name: (row) => row.Name,
+    object: (row) => `role/${row.Name}`,
     effect: () => "Tokens that use it lose its permissions immediately.",
     scope: () => scopeNote(true),
     write: (row) => send("PUT", "/v1/batch", [{ Verb: "delete", Role: { ID: id }, Index: row.ModifyIndex }]),
-    then: () => go(listLink("roles")),
+    then: () => page.go(listLink("roles")),
   });
 
   page.title(id ? "Role" : "New role", id && [historyButton(() => `role/${mine.row()?.Name}`), remove]);
   const here = h("span", {}, id ? "Role" : "New role");
-  const element = form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, edited: mine.edited, cancel: () => go(listLink("roles")) });
+  const element = form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, edited: mine.edited, cancel: () => page.go(listLink("roles")) });
   page.root.append(breadcrumbs([[listLink("roles"), "Roles"]], here), mine.frame(h("section", { class: "card" }, element)));
   if (!id) return mine.accept();
   return page.follow("/v1/acl/roles", (rows) => {

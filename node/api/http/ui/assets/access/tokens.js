@@ -1,7 +1,6 @@
 // Tokens: the list, and an editor that can reveal the secret.
-import { get, path, send, token } from "../api.js";
+import { events, get, path, send, token } from "../api.js";
 import { scopeNote, setScope } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
@@ -93,28 +92,32 @@ export async function editToken(page, id) {
       });
     }
     const made = await send("PUT", "/v1/acl/token", { ...body, ExpirationTime: last.ExpirationTime, ExpirationTTL: ends.read() || undefined });
-    go(accessLink("token", made.AccessorID), { replace: true }); // not awaited: a view runs until the user leaves it
-    return handOver(made);
+    return showCreated(made, { replace: true });
+  }
+
+  /** If the user has left, the secret is only on the new token's page. */
+  async function showCreated(made, options) {
+    if (await page.go(accessLink("token", made.AccessorID), options)) await handOver(made);
+    else toast(`Token ${nameOf(made)} created`);
   }
 
   const isOwn = (row) => row.SecretID === token.get();
   const remove = mine.deleteButton({
     name: nameOf,
+    object: () => `token/${id}`,
     effect: (row) => (isOwn(row) ? "You are logged in with this token, and will need another one." : "Applications that use it lose access immediately."),
     scope: (row) => scopeNote(!row.Local),
     write: async (row) => (await isStill(row.ModifyIndex)) && send("DELETE", path`/v1/acl/token/${id}`),
     then(row) {
+      page.go(listLink("tokens"));
       if (isOwn(row)) token.set("");
-      go(listLink("tokens"));
     },
   });
 
   async function duplicate() {
     if (!(await mayDiscard())) return;
     try {
-      const made = await send("PUT", path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(last)}` });
-      go(accessLink("token", made.AccessorID));
-      await handOver(made);
+      await showCreated(await send("PUT", path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(last)}` }));
     } catch (error) {
       toast(error.message, "bad");
     }
@@ -128,7 +131,7 @@ export async function editToken(page, id) {
     id && !fixed && remove,
     id && !fixed && h("button", { class: "button", type: "button", onclick: duplicate }, icon("copy"), "Duplicate"),
   );
-  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", scope, submit: save, edited: mine.edited, cancel: () => go(listLink("tokens")) });
+  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", scope, submit: save, edited: mine.edited, cancel: () => page.go(listLink("tokens")) });
   const card = h("section", { class: "card" }, element);
   const about = h("aside", { class: "card facts", "aria-label": "About this token" }, secret, facts);
   page.root.append(breadcrumbs([[listLink("tokens"), "Tokens"]], id || "New token"), mine.frame(id ? h("div", { class: "editor wide-side" }, card, about) : card));
@@ -143,6 +146,12 @@ export async function editToken(page, id) {
   }
 
   let known = "";
+  function forget() { // an unsaved form keeps this page, but the secret belongs to the previous token
+    known = "";
+    fill(secret);
+    fill(facts);
+  }
+  events.addEventListener("token", forget, { signal: page.signal });
   await page.follow("/v1/acl/tokens", (rows) => {
     const row = rows.find((one) => one.AccessorID === id) ?? null;
     const mark = JSON.stringify(row);

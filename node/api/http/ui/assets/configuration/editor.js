@@ -1,24 +1,25 @@
 // The pages that create and edit a configuration entry.
 import { path, send } from "../api.js";
 import { scopeNote, setScope } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
-import { parsed } from "../editing/checked.js";
 import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
+import { confirmEnforcement, scopeOfKind } from "../intentions/enforcement.js";
 import { toast } from "../parts/toast.js";
-import { RENAMED, entryField, toJson } from "./entry.js";
+import { RENAMED, entryField, parsedEntry, toJson } from "./entry.js";
 import { FORMS } from "./forms/index.js";
 import { write } from "./forms/paths.js";
-import { KINDS, editable, entryLink, isGlobalKind, template } from "./kinds.js";
+import { KINDS, deletionEffect, editable, entryLink, isGlobalKind, template } from "./kinds.js";
 import { confirmRemovals } from "./removals.js";
 
 const LIST = "/ui/configuration";
 
 const labelOf = (kind) => KINDS[kind]?.label ?? kind;
+
+const confirmEntry = (kind, name) => confirmEnforcement(`${labelOf(kind)} ${name}`, scopeOfKind(kind, name));
 
 const about = (kind) => [
   h("h2", {}, labelOf(kind)),
@@ -35,7 +36,7 @@ function statusOf(row) {
 /** Return valid JSON in the editor's own layout, so that spacing is no change. */
 function normalized(text) {
   try {
-    return toJson(parsed(text));
+    return toJson(parsedEntry(text));
   } catch {
     return text;
   }
@@ -53,15 +54,16 @@ export async function edit(page, kind, name) {
     const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
     if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return false;
     if (!(await send("PUT", `/v1/config?cas=${index}&refuse-stars`, entry))) throw new Error("Someone else has changed this entry. See above.");
+    confirmEntry(kind, name);
     return true;
   }
 
   async function save() {
-    const entry = parsed(editor.read());
+    const entry = parsedEntry(editor.read());
     if (entry.Kind !== kind || entry.Name !== name) throw new Error(RENAMED);
     await mine.save(`${labelOf(kind)} ${name}`, () => store(entry));
     if (mine.edited() || !KINDS[kind]?.secrets.length) return;
-    const shown = parsed(editor.read());
+    const shown = parsedEntry(editor.read());
     for (const secret of KINDS[kind].secrets) write(shown, secret, "");
     editor.load(toJson(shown));
     mine.accept();
@@ -70,14 +72,18 @@ export async function edit(page, kind, name) {
   const remove = mine.deleteButton({
     noun: `${kind} entry`,
     name: () => name,
-    effect: () => (kind === "service-intentions" ? "All intentions with this service as their destination will be deleted." : "The remaining entries and the defaults will apply instead."),
+    object: () => `${kind}/${name}`,
+    effect: () => deletionEffect(kind),
     scope: () => scopeNote(isGlobalKind(kind)),
     write: (row) => send("DELETE", path`/v1/config/${kind}/${name}?cas=${row.ModifyIndex}`),
-    then: () => go(LIST),
+    then() {
+      confirmEntry(kind, name);
+      page.go(LIST);
+    },
   });
 
   page.title(name, historyButton(() => `${kind}/${name}`), remove);
-  const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, edited: mine.edited, cancel: () => go(LIST) });
+  const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, edited: mine.edited, cancel: () => page.go(LIST) });
   page.root.append(breadcrumbs([[LIST, "Configuration"]], `${labelOf(kind)} ${name}`), mine.frame(layout(element, editor, side)));
   await page.follow(
     path`/v1/config/${kind}/${name}`,
@@ -100,6 +106,7 @@ export async function create(page, query) {
   const scope = scopeNote(true);
   const isEdited = () => editor.read() !== untouched;
   let shownKind = initial;
+  let adoptedName = "";
   const edited = () => isEdited() || (!name.element.hidden && name.read().trim() !== "");
 
   function loadTemplate(options) {
@@ -114,6 +121,11 @@ export async function create(page, query) {
   }
 
   function kindChanged() {
+    showKind();
+    loadTemplate();
+  }
+
+  function showKind() {
     shownKind = kind.read();
     const only = KINDS[kind.read()].name; // some kinds have a fixed name
     if (only || name.element.hidden) name.input.value = only;
@@ -121,32 +133,46 @@ export async function create(page, query) {
     fill(name.element.querySelector(".hint"), FORMS.get(kind.read())?.nameHint);
     fill(side, about(kind.read()));
     setScope(scope, isGlobalKind(kind.read()));
-    loadTemplate();
+  }
+
+  /** Take the kind and the name from a pasted entry, unless the user has typed a name. */
+  function jsonChanged() {
+    if (name.read() !== adoptedName && !name.element.hidden) return;
+    try {
+      const { Kind, Name = "" } = parsedEntry(editor.read());
+      if (Object.hasOwn(KINDS, Kind)) kind.input.value = Kind;
+      showKind();
+      name.input.value = adoptedName = Name;
+    } catch {
+      // the validation result explains the syntax error
+    }
   }
 
   function nameChanged() {
     if (!isEdited()) return loadTemplate({ typing: true });
     try {
-      return editor.load(toJson({ ...parsed(editor.read()), Name: name.read().trim() }), { typing: true });
+      return editor.load(toJson({ ...parsedEntry(editor.read()), Name: name.read().trim() }), { typing: true });
     } catch {
       return undefined; // leave invalid JSON unchanged
     }
   }
 
   async function save() {
-    const entry = parsed(editor.read());
+    const entry = parsedEntry(editor.read());
     for (const [label, chosen, written] of [["kind", kind.read(), entry.Kind], ["name", name.read().trim(), entry.Name]]) {
       if (chosen !== written) throw new Error(`The ${label} above is ${chosen}, but the JSON has ${written ?? "none"}. Make them the same.`);
     }
     if (!(await send("PUT", "/v1/config?cas=0&refuse-stars", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
-    go(entryLink(entry.Kind, entry.Name), { replace: true });
+    confirmEntry(entry.Kind, entry.Name);
+    page.go(entryLink(entry.Kind, entry.Name), { replace: true });
   }
 
   page.title("New configuration entry");
-  const element = form({ fields: [kind, name, editor], action: "Create", scope, submit: save, edited, cancel: () => go(LIST) });
+  const element = form({ fields: [kind, name, editor], action: "Create", scope, submit: save, edited, cancel: () => page.go(LIST) });
   kind.input.addEventListener("change", chooseKind);
   name.input.addEventListener("input", nameChanged);
+  editor.jsonInput.addEventListener("input", jsonChanged);
   page.root.append(breadcrumbs([[LIST, "Configuration"]], "New entry"), layout(element, editor, side));
   kindChanged();
   await editor.known.loaded;

@@ -6,14 +6,24 @@ import { choice } from "../parts/form.js";
 import { toast } from "../parts/toast.js";
 import { FORMS } from "./forms/index.js";
 import { entryForm } from "./forms/render.js";
+import { KINDS } from "./kinds.js";
 
 export const RENAMED = "Kind and Name cannot be changed. To use another name, create a new entry.";
 
 export const toJson = (entry) => JSON.stringify(entry, null, 2);
 
+const HEADS = new Map([["kind", "Kind"], ["name", "Name"]]);
+
+/** Parse an entry as the CLI does: `Kind` and `Name` may be in any case, and a fixed name may be omitted. Throws like `parsed`. */
+export function parsedEntry(text) {
+  const entry = Object.fromEntries(Object.entries(parsed(text)).map(([key, value]) => [HEADS.get(key.toLowerCase()) ?? key, value]));
+  if (Object.hasOwn(KINDS, entry.Kind) && KINDS[entry.Kind].name) entry.Name ||= KINDS[entry.Kind].name;
+  return entry;
+}
+
 /** Have the server validate an entry, and return its warnings. `stored`: the `{kind, name}` that it must keep. */
 async function validate(text, stored) {
-  const entry = parsed(text);
+  const entry = parsedEntry(text);
   if (stored && (entry.Kind !== stored.kind || entry.Name !== stored.name)) throw new Error(RENAMED);
   if (!entry.Name) throw Object.assign(new Error("The entry needs a Name."), { status: 0 }); // the user has only just started
   const batch = [{ ConfigEntry: entry }];
@@ -61,7 +71,7 @@ export function entryField(signal, stored) {
   function update({ reset = false } = {}) {
     let entry = null;
     try {
-      entry = parsed(json.read());
+      entry = parsedEntry(json.read());
       hasForm = FORMS.has(entry.Kind);
     } catch {
       // the validation result explains the syntax error
@@ -87,6 +97,7 @@ export function entryField(signal, stored) {
     known,
     element: h("div", { class: "form" }, views.element, form.element, json.element),
     verdict: json.verdict,
+    jsonInput: json.input,
     read: json.read,
     /** Replace the text. `typing`: wait for a pause before validating it. */
     load(text, { typing = false } = {}) {

@@ -6,6 +6,9 @@ import { onStatus, onStatusError } from "../status.js";
 import { globalScope, setDatacenters } from "./scope.js";
 import { selected } from "./selected.js";
 
+/** Set while the page of a newly selected datacenter loads. */
+const HAS_CHOSEN = "lictor-datacenter-chosen";
+
 const select = h("select", { "aria-label": "Datacenter", onchange: choose });
 /** Hidden unless there is more than one datacenter. */
 export const selector = h("label", { class: "datacenter", hidden: true }, h("span", {}, "Datacenter"), select);
@@ -26,6 +29,7 @@ export function sectionIn(name) {
 function choose() {
   const name = select.value;
   select.value = current(); // the user may stay, because of unsaved changes
+  sessionStorage.setItem(HAS_CHOSEN, name);
   location.assign(sectionIn(name));
 }
 
@@ -50,8 +54,10 @@ function goHome(event) {
 }
 
 async function load() {
-  names = await get("/v1/catalog/datacenters", { quiet: true }).catch(() => names);
+  names = await get("/v1/catalog/datacenters", { quiet: true, signal: null }).catch(() => names);
   draw();
+  if (sessionStorage.getItem(HAS_CHOSEN) === current()) select.focus();
+  sessionStorage.removeItem(HAS_CHOSEN);
 }
 
 let linked = "";

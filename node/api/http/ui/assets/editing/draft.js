@@ -5,6 +5,7 @@
 //     page.follow(…, mine.arrives);            // the current row; null if there is none. For a new row: mine.accept()
 //     await mine.save("Key a", () => send("PUT", `…?cas=${mine.index()}`, …));    // fails if there is a change that the user has not seen
 import { fill, h } from "../dom.js";
+import { undoForecast } from "../history/deletion.js";
 import { confirm } from "../parts/dialog.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
@@ -58,10 +59,11 @@ export function draft({ what, id, load, content, current, recreates = "Saving wi
   }
 
   /** Delete the version that the user confirms. See `deleteButton`. */
-  async function remove({ noun = what, name, effect, scope, write, then }) {
+  async function remove({ noun = what, name, object, effect, scope, write, then }) {
     const row = now;
     if (!row) throw new Error(`There is no such ${what} to delete.`);
-    if (!(await confirm(`Delete the ${noun} ${name(row)}?`, effect(row), "Delete", { danger: true, scope: scope(row) }))) return;
+    const text = `${effect(row)} ${await undoForecast({ object: object(row) })}`;
+    if (!(await confirm(`Delete the ${noun} ${name(row)}?`, text, "Delete", { danger: true, scope: scope(row) }))) return;
     if (!(await write(row))) throw new Error(`The ${what} was not deleted, because someone else has changed it meanwhile.`);
     toast(`${what[0].toUpperCase()}${what.slice(1)} ${name(row)} deleted`);
     then(row);
@@ -91,7 +93,7 @@ export function draft({ what, id, load, content, current, recreates = "Saving wi
       if (now) arrives(now);
       toast(`${name} saved`);
     },
-    /** Return a button that deletes the row. Each option but `noun` is a function of the row; `write` returns false if that has changed. */
+    /** Return a button that deletes the row. Each option but `noun` is a function of the row; `write` returns false if that has changed. `object`: its `KIND/NAME` in the history. */
     deleteButton: (options) =>
       h("button", { class: "button quiet-danger", type: "button", onclick: () => remove(options).catch((error) => toast(error.message, "bad")) }, icon("remove"), "Delete"),
   };

@@ -1,10 +1,10 @@
 // The certificates that a gateway serves to its clients, with their expiry and ACME state.
 import { entryLink } from "../configuration/kinds.js";
 import { h } from "../dom.js";
-import { badge, health, tag } from "../parts/badge.js";
+import { badge, tag } from "../parts/badge.js";
 import { ago, count } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { explanation, isFailing, note, stateBadge } from "./state.js";
+import { explanation, isFailing, note, stateBadge, warningBadge } from "./state.js";
 
 const EXPIRES_SOON_MS = 14 * 24 * 3600 * 1000;
 const HOSTS_MAX = 4;
@@ -17,7 +17,7 @@ export const needsAttention = (certificate) =>
 
 function state(certificate) {
   if (isFailing(certificate) || !needsAttention(certificate)) return stateBadge(certificate.Health);
-  return health("warning", certificate.ACME ? "Not renewed" : "Expires soon");
+  return warningBadge(certificate.ACME ? "Not renewed" : "Expires soon");
 }
 
 export const certificateTable = () =>

@@ -6,8 +6,9 @@ import { entryLink } from "../configuration/kinds.js";
 import { inDatacenter } from "../datacenters/selected.js";
 import { h, patch } from "../dom.js";
 import { tag } from "../parts/badge.js";
+import { figure } from "../parts/figure.js";
 import { filterBar } from "../parts/filters.js";
-import { count, plural, rate } from "../parts/format.js";
+import { count, perSecond, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { renderIfChanged, renderKeyed } from "../parts/keyed.js";
 import { kindLabel } from "../parts/kinds.js";
@@ -31,13 +32,14 @@ const ORDERS = [
   ["Highest error rate", (route) => errorShare(route.Traffic)],
   ["Slowest (p99)", (route) => route.Traffic?.P99Ms ?? 0],
 ];
-const withoutTraffic = (key, value) => (key === "Traffic" || key === "Unmatched" ? undefined : value);
+const withoutTraffic = (key, value) => (["Traffic", "Unmatched", "trafficGap"].includes(key) ? undefined : value);
 
 /** Return `{ element, update }`. `columns`: the three headings. `noun`: what the middle column lists. */
 export function flow({ columns, noun }) {
   let branches = [];
   let kinds = new Map();
   let gap = null;
+  let trafficGap = null;
   let filter = 0;
   const limits = new Map();
   const search = h("input", {
@@ -61,7 +63,7 @@ export function flow({ columns, noun }) {
     const rank = ORDERS[order.selectedIndex][1];
     const found = branches.map((branch) => ({ ...branch, found: branch.routes.filter((route) => words.every((word) => searchText(route).includes(word))) }));
     const rows = found.flatMap((branch) => branch.found); // a route has a row, with its own traffic, at each listener
-    filters.update(filter, FILTERS.map(([, test]) => rows.filter(test).length));
+    filters.update(filter, FILTERS.map(([, test]) => [gap, rows.filter(test).length]));
     bar.hidden = !words.length && !filter && branches.reduce((sum, branch) => sum + branch.routes.length, 0) < 2;
     for (const branch of found) branch.found = branch.found.filter(FILTERS[filter][1]).sort((a, b) => rank(b) - rank(a) || byName(a.Name, b.Name));
     renderKeyed(list, found, (branch) => branch.id, createBranch);
@@ -84,10 +86,10 @@ export function flow({ columns, noun }) {
         card.className = `box listener ${toneOf(head)}`;
         const degraded = isDegraded(head, all);
         renderIfChanged(description, JSON.stringify([head, degraded], withoutTraffic), () => describeHead(head, degraded));
-        patch(figures, head.Traffic && trafficFigures(head.Traffic, head).slice(0, 2));
-        patch(unmatched, head.Unmatched?.RequestsPerSecond > 0 && `${rate(head.Unmatched.RequestsPerSecond)}/s match no route`);
+        patch(figures, head.Traffic && trafficFigures(trafficGap, head.Traffic, head).slice(0, 2));
+        patch(unmatched, head.Unmatched?.RequestsPerSecond > 0 && [figure(trafficGap, head.Unmatched.RequestsPerSecond, perSecond), " match no route"]);
         const key = (route) => JSON.stringify([route, head.Health.Text, servicesOf(route).map((name) => kinds.get(name))], withoutTraffic);
-        renderKeyed(routes, shown, key, (route) => createRoute(route, head, kinds));
+        renderKeyed(routes, shown.map((route) => ({ ...route, trafficGap })), key, (route) => createRoute(route, head, kinds));
         patch(nothing, !shown.length && (all.length ? `None of its ${plural(all.length, noun)} matches.` : `No ${gap ? "visible " : ""}${noun}s.`));
         more.hidden = shown.length === found.length;
         patch(more, `Show more (${count(shown.length)} of ${count(found.length)})`);
@@ -98,7 +100,7 @@ export function flow({ columns, noun }) {
   return {
     element,
     update(...next) {
-      [branches, kinds, gap] = next;
+      [branches, kinds, gap, trafficGap] = next;
       draw();
     },
   };
@@ -147,7 +149,7 @@ function createRoute(route, head, kinds) {
       element.className = `route ${toneOf(current)}`;
       card.className = `box ${toneOf(current)}`;
       renderIfChanged(state, [isDegraded(current)], () => partBadge(current, isDegraded(current)));
-      patch(figures, current.Traffic && trafficFigures(current.Traffic, { tcp: head.tcp || current.tcp }));
+      patch(figures, current.Traffic && trafficFigures(current.trafficGap, current.Traffic, { tcp: head.tcp || current.tcp }));
     },
   };
 }

@@ -1,7 +1,8 @@
 // The page of a mesh gateway: the clusters that it relays to, and its instances.
 import { fill, h } from "../dom.js";
+import { worstGap } from "../gaps.js";
 import { health } from "../parts/badge.js";
-import { count } from "../parts/format.js";
+import { figure } from "../parts/figure.js";
 import { instanceTable } from "../parts/instances.js";
 import { renderIfChanged } from "../parts/keyed.js";
 import { kindLabel } from "../parts/kinds.js";
@@ -30,9 +31,9 @@ export function meshGatewayPage(page, { Name: name, Kind: kind }) {
     label: "Clusters",
     columns: [
       { title: "Cluster", cell: clusterName, sort: (row) => row.Cluster },
-      { title: "State", cell: (row) => (row.Problem ? [health("critical", "Cut off"), ` ${row.Problem}`] : row.Gateways ? health("passing", "Working") : "No gateways") },
-      { title: "Healthy gateways", cell: (row) => `${row.HealthyGateways} of ${row.Gateways}${row.BehindNAT ? ", behind NAT" : ""}`, wide: true },
-      { title: "Outbound connections", cell: (row) => count(row.Connections), sort: (row) => -row.Connections, end: true },
+      { title: "State", cell: (row, gap) => (row.Problem ? [health(gap, "critical", "Cut off"), ` ${row.Problem}`] : row.Gateways ? health(gap, "passing", "Working") : "No gateways") },
+      { title: "Healthy gateways", cell: (row, gap) => [figure(gap, row.HealthyGateways), ` of ${row.Gateways}`, row.BehindNAT && ", behind NAT"], wide: true },
+      { title: "Outbound connections", cell: (row) => figure(row.gap, row.Connections), sort: (row) => -row.Connections, end: true },
     ],
     key: (row) => row.Cluster,
     text: clusterName,
@@ -46,7 +47,19 @@ export function meshGatewayPage(page, { Name: name, Kind: kind }) {
     h("section", { class: "view" }, h("h2", {}, "Clusters"), clusters.element),
     h("section", { class: "view" }, h("h2", {}, "Instances"), instances.element),
   );
-  instances.follow(({ traffic, trafficGap }) => clusters.update(linkedClusters(name, traffic), trafficGap));
-  return ({ Health }) =>
+  let reported = null;
+  let gatewayGap = null; // only a token that sees all of a gateway gets its clusters
+
+  function drawClusters() {
+    if (!reported) return;
+    const gap = worstGap(reported.trafficGap, gatewayGap);
+    clusters.update(linkedClusters(name, reported.traffic).map((row) => ({ ...row, gap })), gap);
+  }
+
+  instances.follow((latest) => ((reported = latest), drawClusters()));
+  return ({ Health }, gap) => {
+    gatewayGap = gap;
+    drawClusters();
     renderIfChanged(summary, [Health], () => h("div", { class: "gateway-summary" }, h("p", { class: "standing" }, kindLabel(kind), stateBadge(Health)), explanation(Health)));
+  };
 }

@@ -2,7 +2,8 @@
 import { h } from "../dom.js";
 import { withCommands } from "../mesh/cards.js";
 import { health } from "../parts/badge.js";
-import { ms, rate, share } from "../parts/format.js";
+import { figure, labelled } from "../parts/figure.js";
+import { ms, perSecond, share } from "../parts/format.js";
 
 const STATES = { working: ["passing", "Working"], failing: ["critical", "Failing"], unknown: ["none", "Unknown"] };
 const ERRORS_WARN = 0.01;
@@ -17,13 +18,19 @@ export const toneOf = (part) => (isFailing(part) ? "bad" : hasErrors(part) ? "wa
 /** Whether a listener or route works, but has errors or a route that fails. */
 export const isDegraded = (part, routes = []) => part.Health.State === "working" && (hasErrors(part) || routes.some((route) => isFailing(route) || hasErrors(route)));
 
-/** Return a gateway's `Health`, which is unknown once its request fails. */
-export const asCurrent = (state, gap) => (gap?.isFailure ? { State: "unknown", Text: gap.text } : state);
+/** Return a gateway in which every `Health` is unknown once its request fails. The server does so if ACLs hide something. */
+export function asCurrent(gateway, gap) {
+  if (!gap?.isFailure) return gateway;
+  return JSON.parse(JSON.stringify(gateway), (key, value) => (key === "Health" ? { State: "unknown", Text: gap.text } : value));
+}
 
-export const stateBadge = ({ State }) => health(...(STATES[State] ?? STATES.unknown));
+/** Return the badge of a `Health`, which has a state for what is not known; see `asCurrent`. */
+export const stateBadge = ({ State }) => health(null, ...(STATES[State] ?? STATES.unknown));
+
+export const warningBadge = (label) => health(null, "warning", label);
 
 /** Return the badge of a listener or route. */
-export const partBadge = (part, degraded) => (degraded ? health("warning", "Degraded") : stateBadge(part.Health));
+export const partBadge = (part, degraded) => (degraded ? warningBadge("Degraded") : stateBadge(part.Health));
 
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 
@@ -35,19 +42,21 @@ export const explanation = ({ State, Text, Remedy }) =>
 
 export const note = ({ Text }) => Text && h("p", { class: "faint" }, sentence(Text), ".");
 
+/** Return the share of the requests that failed, as a figure. `traffic` is null if they are not counted. */
+export const errorFigure = (gap, traffic) => figure(gap, traffic?.RequestsPerSecond ? errorShare(traffic) : undefined, share);
+
 /** Return rate, errors and latency as the items of a description list. */
-export function trafficFigures(traffic, { tcp = false } = {}) {
-  const figure = (label, value, tone) => h("div", { class: tone ?? null }, h("dt", {}, label), h("dd", {}, value));
+export function trafficFigures(gap, traffic, { tcp = false } = {}) {
   const requests = traffic.RequestsPerSecond;
   const figures = [
-    figure(tcp ? "Connections" : "Requests", `${rate(requests)}/s`),
-    figure("Errors", requests ? share(errorShare(traffic)) : "–", errorShare(traffic) >= ERRORS_WARN ? "bad" : null),
+    labelled(tcp ? "Connections" : "Requests", figure(gap, requests, perSecond)),
+    labelled("Errors", errorFigure(gap, traffic), errorShare(traffic) >= ERRORS_WARN && "bad"),
   ];
   if (tcp) return figures;
   return [
     ...figures,
-    "ClientErrorsPerSecond" in traffic && figure("4xx", requests ? share(Math.min(1, traffic.ClientErrorsPerSecond / requests)) : "–"),
-    figure("p50", traffic.P50Ms ? ms(traffic.P50Ms) : "–", "wide"),
-    figure("p99", traffic.P99Ms ? ms(traffic.P99Ms) : "–"),
+    "ClientErrorsPerSecond" in traffic && labelled("4xx", figure(gap, requests ? Math.min(1, traffic.ClientErrorsPerSecond / requests) : undefined, share)),
+    labelled("p50", figure(gap, traffic.P50Ms || undefined, ms), "wide"),
+    labelled("p99", figure(gap, traffic.P99Ms || undefined, ms)),
   ];
 }

@@ -14,7 +14,7 @@ export const isElection = (entry) => entry.Changes[0].Object.startsWith("raft/")
 export const sizeOf = (entries) => entries.reduce((sum, { Changes, Omitted }) => sum + Changes.length + Omitted, 0);
 
 /** Return `{ entries, isFolded }` for each large write, each burst of small ones by one author in one area, and each other write. */
-export function groupsOf(entries) {
+function groupsOf(entries) {
   const runs = [];
   for (const entry of entries) {
     const later = runs.at(-1)?.at(-1);
@@ -22,6 +22,19 @@ export function groupsOf(entries) {
     else runs.push([entry]);
   }
   return runs.flatMap((run) => (sizeOf(run) >= CHANGES_MIN && !isElection(run[0]) ? [{ entries: run, isFolded: true }] : run.map((entry) => ({ entries: [entry], isFolded: false }))));
+}
+
+/** Like `groupsOf`, but leave the `kept` groups as they are, even if their bursts have continued. */
+export function groupsAround(entries, kept) {
+  const keptByIndex = new Map(kept.flatMap((group) => group.entries.map((entry) => [entry.Index, group])));
+  const groups = [];
+  let others = [];
+  for (const entry of entries) {
+    const group = keptByIndex.get(entry.Index);
+    if (group) groups.push(...groupsOf(others), group);
+    others = group ? [] : others.concat(entry);
+  }
+  return [...new Set([...groups, ...groupsOf(others)])];
 }
 
 function continues(later, entry) {

@@ -7,6 +7,7 @@ import { count, plural } from "../parts/format.js";
 import { actor, author } from "./audit.js";
 import { isElection, sharedName, sizeOf } from "./bursts.js";
 import { actionBadge, changeCells, line, objectCell, sentenceCell, values } from "./change.js";
+import { describeLoss } from "./deletion.js";
 import { offerRestore, offerUndo } from "./undo.js";
 
 const FOLDED_SHOWN = 100;
@@ -16,7 +17,7 @@ export const clock = (time) => h("time", { datetime: time }, CLOCK.format(new Da
 export const hint = (...text) => h("p", { class: "faint" }, text);
 const whoAndWhen = ({ Actor, Time }) => [h("span", { class: "who faint", dir: "auto" }, author(Actor)), clock(Time)];
 const idOf = (entry) => entry.ID || entry.Index;
-const origin = (entry) => hint("Write ", h("code", {}, idOf(entry)), " by ", actor(entry.Actor));
+const origin = (entry) => [hint("Write ", h("code", {}, idOf(entry)), " by ", actor(entry.Actor)), entry.Lost && hint(describeLoss(entry.Lost, entry.LostCount))];
 
 /** Return a group's lines. `list` has `onWritten`, `isTimeline`, and the `folder` whose history this is, if any. */
 export const linesOf = ({ entries, isFolded, isCut }, list) => (isFolded ? [foldedLine(entries, isCut, list)] : newestFirst(entries[0]).map((change) => changeLine(entries[0], change, list)));

@@ -5,7 +5,7 @@ import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
 import { icon } from "../parts/icon.js";
 import { auditButton } from "./audit.js";
-import { groupsOf } from "./bursts.js";
+import { groupsAround } from "./bursts.js";
 import { clock, hint, linesOf } from "./lines.js";
 
 const REFRESH_MS = 5000;
@@ -45,8 +45,9 @@ export function historyList(filters, signal, { pageLink, folder, isTimeline, lim
     shown = mark;
     if (typeof result === "string") return patch(footer, hint(result));
     const { Entries, More, NextBefore, Gaps, KeepsValues, Restricted } = result;
-    const groups = groupsOf(Entries);
-    if (More && groups.at(-1).entries.length > 1) groups.at(-1).isCut = true;
+    const opened = [...drawn.values()].filter(({ items }) => items.some((item) => item.querySelector("details[open]"))).map(({ group }) => group);
+    const groups = groupsAround(Entries, opened);
+    if (More && groups.at(-1)?.entries.length > 1 && !opened.includes(groups.at(-1))) groups.at(-1).isCut = true;
     const next = groups[GROUPS_MAX]?.entries[0];
     const older = next ? next.Index + 1 : NextBefore;
     drawLines(groups.slice(0, GROUPS_MAX));
@@ -60,11 +61,11 @@ export function historyList(filters, signal, { pageLink, folder, isTimeline, lim
     );
   }
 
-  /** Lines that have not changed stay in place, so that they stay open and keep the focus. */
+  /** Lines that are open or unchanged stay in place, and so keep the focus. */
   function drawLines(groups) {
     const keyed = groups.map((group) => [JSON.stringify(group), group]);
-    drawn = new Map(keyed.map(([key, group]) => [key, drawn.get(key) ?? linesOf(group, list)]));
-    const wanted = [...drawn.values()].flat();
+    drawn = new Map(keyed.map(([key, group]) => [key, drawn.get(key) ?? { group, items: linesOf(group, list) }]));
+    const wanted = [...drawn.values()].flatMap(({ items }) => items);
     for (const item of [...lines.children]) if (!wanted.includes(item)) item.remove();
     arrange(lines, wanted);
   }

@@ -2,6 +2,8 @@
 import { get, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { fill, h } from "../dom.js";
+import { sleep } from "../follow.js";
+import { confirmEnforcement, scopeOfKind } from "../intentions/enforcement.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
 import { form } from "../parts/form.js";
@@ -11,6 +13,9 @@ import { changeCells, line, values } from "./change.js";
 
 /** More names would not fit into a URL. */
 const OBJECTS_PER_PLAN = 24;
+const REFRESH_MS = 3000;
+/** A large plan is read less often, so that an open dialog takes about this share of a server's time. */
+const LOAD_MAX = 0.1;
 
 const isKey = (change) => change.Object.startsWith("key/");
 
@@ -27,34 +32,75 @@ export function offerRestore({ objects, prefix }, to) {
 const inParts = (objects) => [...Map.groupBy(objects, (id, n) => Math.floor(n / OBJECTS_PER_PLAN)).values()];
 
 /** `urls`: the parts of the plan. */
-function offer(title, [verb, done], urls) {
-  return dialog(title, (close) => {
-    async function submit(plans) {
-      const results = [];
-      for (const [n, { Reviewed, ObstacleCount }] of plans.entries()) {
-        const result = await send("PUT", `${urls[n]}&${new URLSearchParams({ reviewed: Reviewed, partial: ObstacleCount > 0 })}`).catch((error) => {
-          throw new Error(n ? `${error.message}. Earlier parts of the plan were written.` : error.message);
-        });
-        results.push(result);
-      }
-      const { Created, Updated, Deleted, ObstacleCount } = combined(results);
-      if (!(Created + Updated + Deleted)) toast("Nothing was changed.", "warn");
-      else if (ObstacleCount) toast(`${done}, except for ${plural(ObstacleCount, "object")}`, "warn");
-      else toast(done);
-      close(true);
+async function offer(title, [verb, done], urls) {
+  const closing = new AbortController();
+  const notice = h("p", { class: "warn-text", role: "alert", hidden: true });
+  const body = h("div", { class: "changes" }, h("p", { class: "faint" }, "Comparing the history with the current state…"));
+  let shown = "";
+  let isWriting = false; // from then on, the plan changes by its own writes
+
+  /** Read the plans, and show them. Return them if the user has seen them before; otherwise null. */
+  async function review(close) {
+    const plans = await Promise.all(urls.map((url) => get(url, { signal: closing.signal })));
+    const plan = combined(plans);
+    if (JSON.stringify(plan) === shown) return plans;
+    fill(notice, "The plan has changed, because someone has changed its objects. Review it again.").hidden = !shown;
+    shown = JSON.stringify(plan);
+    fill(body, content(plan, verb, () => submit(close), close));
+    return null;
+  }
+
+  async function keepCurrent(close) {
+    while (!closing.signal.aborted && !isWriting) {
+      const started = performance.now();
+      await review(close);
+      await sleep(Math.max(REFRESH_MS, (performance.now() - started) / LOAD_MAX), closing.signal);
     }
-    const body = h("div", { class: "changes" }, h("p", { class: "faint" }, "Comparing the history with the current state…"));
-    Promise.all(urls.map((url) => get(url))).then(
-      (plans) => fill(body, content(combined(plans), verb, () => submit(plans), close)),
-      (error) => fill(body, h("p", { role: "alert" }, error.message)),
-    );
-    return body;
+  }
+
+  async function submit(close) {
+    const plans = await review(close);
+    if (!plans) return;
+    isWriting = true;
+    const result = combined(await write(urls, plans));
+    toast(...describeResult(result, done));
+    confirmEnforcement(done, result.Kinds.flatMap((kind) => scopeOfKind(kind)));
+    close(true);
+  }
+
+  const isDone = await dialog(title, (close) => {
+    keepCurrent(close).catch((error) => closing.signal.aborted || fill(body, h("p", { role: "alert" }, error.message)));
+    return [notice, body];
   });
+  closing.abort();
+  return isDone;
+}
+
+/** Carry out the parts of a plan, and return their results. */
+async function write(urls, plans) {
+  const results = [];
+  for (const [n, { Reviewed, ObstacleCount }] of plans.entries()) {
+    const result = await send("PUT", `${urls[n]}&${new URLSearchParams({ reviewed: Reviewed, partial: ObstacleCount > 0 })}`).catch((error) => {
+      throw new Error(n ? `${error.message}. Earlier parts of the plan were written.` : error.message);
+    });
+    results.push(result);
+  }
+  return results;
+}
+
+/** Return the text and the tone of a result's message. */
+function describeResult({ Created, Updated, Deleted, Obstacles, ObstacleCount, Skipped, SkippedCount, Restricted }, done) {
+  const [first] = [...Obstacles, ...Skipped];
+  const omitted = ObstacleCount + SkippedCount;
+  const exception = first && `${first.Object} (${first.Reason})${omitted > 1 ? ` and ${plural(omitted - 1, "other object")}` : ""}`;
+  if (!(Created + Updated + Deleted)) return [`Nothing was changed.${exception ? ` Skipped: ${exception}.` : ""}`, "warn"];
+  if (exception) return [`${done}, except for ${exception}.`, "warn"];
+  return [Restricted ? `${done}, as far as your token may read` : done, "good"];
 }
 
 /** Return the lists and counts of several plans or results as one. */
 function combined(parts) {
-  const lists = ["Changes", "Obstacles", "Skipped"].map((name) => [name, parts.flatMap((part) => part[name] ?? [])]);
+  const lists = ["Changes", "Obstacles", "Skipped", "Kinds"].map((name) => [name, parts.flatMap((part) => part[name] ?? [])]);
   const counts = ["Created", "Updated", "Deleted", "ObstacleCount", "SkippedCount"].map((name) => [name, parts.reduce((sum, part) => sum + (part[name] ?? 0), 0)]);
   return { ...Object.fromEntries([...lists, ...counts]), Restricted: parts[0].Restricted };
 }

@@ -5,14 +5,16 @@ import { h, patch } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { dialog } from "../parts/dialog.js";
 import { choice, field, form } from "../parts/form.js";
+import { undoForecast } from "../history/deletion.js";
 import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { auditedServices } from "../traffic/live.js";
 import { ANY, PAIR, callerOf, effect, ofInstance, unenforced, withJwt } from "./rows.js";
+import { confirmEnforcement, scopeOfIntention } from "./enforcement.js";
 import { permissions } from "./permissions.js";
 import { preview } from "./preview.js";
-import { pairOf } from "./rule.js";
+import { conditionsOf, pairOf } from "./rule.js";
 import { liveVerdicts } from "./verdicts.js";
 
 const reference = (name, service) => (service ? `${service}:${name}` : name);
@@ -21,9 +23,13 @@ const destinationReference = (row) => reference(row.DestinationName, row.Destina
 /** Return an intention's ID in the audit log. */
 const idOf = (row) => `intention/${sourceReference(row)}/${destinationReference(row)}`;
 
+const confirmIntention = (row) => confirmEnforcement(pairOf(row), scopeOfIntention(sourceReference(row), destinationReference(row)));
+
 const VERBS = { allow: "allows the calls", deny: "denies the calls", requests: "decides by request" };
 /** Say that an intention for instances overrides another. */
 export const describeOverride = (row) => `The intention ${pairOf(row)} takes precedence, and ${VERBS[effect(row)]}`;
+
+const describeExisting = (row) => `The intention ${pairOf(row)} exists already. To change it, open it in the matrix or the list.`;
 
 /**
  * Show the panel. `given`: an intention, or the `SourceName` and `DestinationName` of a new one. `state`: the current
@@ -72,7 +78,7 @@ export function edit(given, state, live) {
     rules.element.hidden = action.read() !== "requests";
     const full = { ...given, Action: undefined, Permissions: undefined, ...draft() };
     const same = others().filter((one) => idOf(one) !== idOf(full));
-    const notes = [...overridesOf(full).map((row) => `${describeOverride(row)}.`), auditNote(), withJwt(full) && `Calls are allowed only${withJwt(full)}.`];
+    const notes = [same.length < others().length && describeExisting(full), ...overridesOf(full).map((row) => `${describeOverride(row)}.`), auditNote(), withJwt(full) && `Calls are allowed only${withJwt(full)}.`];
     patch(overridden, notes.filter(Boolean).map((text) => h("p", { class: "hint" }, icon("warning"), ` ${text}`)));
     shown.show(state.intentions, full.SourceName && full.DestinationName ? [...same, full] : state.intentions);
   };
@@ -85,11 +91,20 @@ export function edit(given, state, live) {
     if (now && now.ModifyIndex === given.ModifyIndex && !edited()) toast(`${name} is already saved: nothing has changed`);
     else {
       if (now) await send("PUT", path`/v1/connect/intentions/${given.ID}?refuse-stars`, body);
-      else await send("POST", "/v1/connect/intentions?refuse-stars", isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
+      else await create(isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
       toast(`${name} ${now ? "saved" : "created"}`);
-      if (auditNote()) toast(auditNote(), "warn");
+      const written = { ...given, Action: undefined, Permissions: undefined, ...body };
+      if (effect(written) !== "allow" || conditionsOf(written)) confirmIntention(written);
     }
     close();
+  }
+
+  async function create(body) {
+    try {
+      await send("POST", "/v1/connect/intentions?refuse-stars", body);
+    } catch (error) {
+      throw error.reason === "conflict" ? new Error(describeExisting(body)) : error;
+    }
   }
 
   /** Return the stored intention, or null. If the user has not been told of that version, throw instead. */
@@ -128,12 +143,13 @@ export function edit(given, state, live) {
 }
 
 /** Confirm deleting an intention, showing the effect on live calls, then delete that version. Return whether it was deleted. */
-function ask(opened, state) {
+async function ask(opened, state) {
   const given = state.intentions.find((one) => one.ID === opened.ID) ?? opened;
   const shown = preview(state);
   shown.show(state.intentions, state.intentions.filter((one) => one.ID !== given.ID));
+  const forecast = await undoForecast({ object: idOf(given) });
   return dialog("Delete this intention?", (close) => [
-    h("p", {}, h("bdi", {}, pairOf(given)), " will be decided by other intentions that match, or else by the default."),
+    h("p", {}, h("bdi", {}, pairOf(given)), ` will be decided by other intentions that match, or else by the default. ${forecast}`),
     form({
       fields: [{ element: shown.element, valid: () => true, read: () => null }],
       action: "Delete",
@@ -143,6 +159,7 @@ function ask(opened, state) {
       submit: async () => {
         await send("PUT", "/v1/batch", [{ Verb: "delete", Intention: { ID: given.ID }, Index: given.ModifyIndex }]);
         toast(`Intention ${pairOf(given)} deleted`);
+        if (effect(given) !== "deny") confirmIntention(given);
         close(true);
       },
     }),

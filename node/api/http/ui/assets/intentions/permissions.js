@@ -17,9 +17,12 @@ export function summary(permission) {
 
 const kindOf = (http) => PATHS.find(([name]) => name && http[name])?.[0] ?? "";
 
+/** The API takes no empty match, so "any path" with "any method" becomes the prefix of all paths. */
+const asStored = (row) => (Object.keys(row.HTTP).length ? row : { ...row, HTTP: { PathPrefix: "/" } });
+
 /** Return the field. `value`: the existing permissions. */
 export function permissions(value = []) {
-  let rows = value.map((one) => structuredClone(one));
+  let rows = value.map((one) => ({ HTTP: {}, ...structuredClone(one) }));
   const list = h("ol", { class: "permissions" });
   const problem = h("p", { class: "problem", role: "alert" });
   const add = h("button", { class: "button small", type: "button", onclick: () => change(() => rows.push(fresh()), rows.length) }, icon("add"), "Add a permission");
@@ -114,7 +117,7 @@ export function permissions(value = []) {
     name: "permissions",
     element,
     input: add,
-    read: () => rows,
+    read: () => rows.map(asStored),
     valid() {
       const wrong = element.hidden || rows.length ? rows.findIndex((one) => one.HTTP.PathPrefix === "" || one.HTTP.PathExact === "" || one.HTTP.PathRegex === "") : -2;
       const text = element.hidden || wrong === -1 ? "" : wrong === -2 ? "Add a permission, or choose Allow or Deny for all calls." : `Permission ${wrong + 1} needs a path.`;

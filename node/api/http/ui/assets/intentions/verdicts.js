@@ -7,17 +7,17 @@ const RETRY_MS = 3000;
 const EFFECTS = { allowed: "allow", denied: "deny" };
 
 /**
- * Return a verdict for each `[source, destination]`. `change`: the `Intentions` and `Delete` to assume.
+ * Return a verdict for each `[source, destination]`. `change`: the `Intentions` and `Delete` to assume. `options`: see `read`.
  *
  * `overall` is "allow" if all calls pass, "deny" if none does, and otherwise "requests". `decided` is the one of the
  * `intentions` that decides, if any, and `overrides` are those that decide otherwise for some instances. `isPartial`:
  * the token may not read every intention.
  */
-export async function verdictsOf(pairs, intentions, change = {}) {
+export async function verdictsOf(pairs, intentions, change = {}, options = {}) {
   const byId = new Map(intentions.map((row) => [row.ID, row]));
   const rows = [];
   for (let start = 0; start < pairs.length; start += PAIRS_MAX) {
-    const { data, gap } = await evaluate("/v1/mesh/verdicts", { ...change, Pairs: pairs.slice(start, start + PAIRS_MAX) }, { quiet: true });
+    const { data, gap } = await evaluate("/v1/mesh/verdicts", { ...change, Pairs: pairs.slice(start, start + PAIRS_MAX) }, { quiet: true, ...options });
     rows.push(...data.map((row) => ({ ...row, gap })));
   }
   return rows.map((row) => ({

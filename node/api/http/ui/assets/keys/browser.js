@@ -1,20 +1,22 @@
 // The key browser: a folder's keys and subfolders, with a recursive search.
 import { read, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
+import { NOT_LOADED, gapOfRow } from "../gaps.js";
+import { operationIds, undoForecast } from "../history/deletion.js";
 import { folderHistoryButton } from "../history/list.js";
 import { badge } from "../parts/badge.js";
 import { confirm } from "../parts/dialog.js";
+import { figure, figureText } from "../parts/figure.js";
 import { count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { empty } from "../parts/states.js";
-import { table } from "../parts/table.js";
+import { foundText, table } from "../parts/table.js";
 import { toast } from "../parts/toast.js";
 import { crumbs, folderLink, folderOf, keyLink, ofKey } from "./names.js";
 
 const fold = (text) => text.normalize("NFKC").toLowerCase();
-/** How many keys one request deletes. */
+/** How many keys one request deletes. The history undoes all the requests together. */
 const BATCH_SIZE = 500;
 
 function shownName(relative, isFound) {
@@ -22,11 +24,19 @@ function shownName(relative, isFound) {
   return isFound ? relative : relative.replace(/(.)\/$/, "$1");
 }
 
+/** A token that sees a key also sees its lock, but a folder may have hidden keys. */
+function lockCell({ folder, locks, locksGap }) {
+  const gap = folder ? locksGap : gapOfRow(locksGap);
+  if (!locks || gap?.isFailure) return gap && figure(gap, 0);
+  return badge(figureText(gap, locks, () => (folder ? `${count(locks)} locked` : "Locked")), "note");
+}
+
 export async function browse(page, folder) {
   const asked = new URLSearchParams(location.search);
   let names = null;
   let gap = null;
   const locked = new Set();
+  let locksGap = NOT_LOADED;
   let following = null;
   let deep = null; // whether the names are those of everything below, or of this folder
 
@@ -45,7 +55,7 @@ export async function browse(page, folder) {
     search: false,
     columns: [
       { title: "Key", cell: (row) => h("span", { class: "entry" }, icon(row.folder ? "folder" : "file"), h("span", { dir: "auto" }, row.shown)), sort: (row) => `${row.folder ? 0 : 1}${row.shown}` },
-      { title: "Lock", cell: (row) => row.locks > 0 && badge(row.folder ? `${count(row.locks)} locked` : "Locked", "note"), sort: (row) => -row.locks },
+      { title: "Lock", cell: lockCell, sort: (row) => -row.locks },
     ],
     key: (row) => row.name,
     text: (row) => row.name,
@@ -59,7 +69,7 @@ export async function browse(page, folder) {
   page.title(
     "Keys",
     folder && folderHistoryButton(`key/${folder}`),
-    folder && h("button", { class: "button quiet-danger", type: "button", onclick: () => removeFolder(folder).catch((error) => toast(error.message, "bad")) }, icon("remove"), "Delete folder"),
+    folder && h("button", { class: "button quiet-danger", type: "button", onclick: () => removeFolder(page, folder).catch((error) => toast(error.message, "bad")) }, icon("remove"), "Delete folder"),
     h("a", { class: "button primary", href: `/ui/keys?${new URLSearchParams({ new: folder })}` }, icon("add"), "New key"),
   );
   page.root.append(h("div", { class: "list" }, h("div", { class: "bar" }, crumbs(folder), h("div", { class: "search" }, icon("search"), input), found), list.element));
@@ -69,10 +79,10 @@ export async function browse(page, folder) {
     const words = fold(input.value).split(/\s+/).filter(Boolean);
     const shown = names
       .filter((name) => words.every((word) => fold(name.slice(folder.length)).includes(word)))
-      .map((name) => ({ name, folder: !words.length && name !== folder && name.endsWith("/"), shown: shownName(name.slice(folder.length), words.length > 0) }));
+      .map((name) => ({ name, folder: !words.length && name !== folder && name.endsWith("/"), shown: shownName(name.slice(folder.length), words.length > 0), locksGap }));
     const locks = [...locked];
     for (const row of shown) row.locks = row.folder ? locks.filter((key) => key.startsWith(row.name)).length : Number(locked.has(row.name));
-    fill(found, words.length > 0 && `${count(shown.length)} found`);
+    fill(found, words.length > 0 && foundText(gap, shown.length));
     list.update(shown, gap);
   }
 
@@ -99,7 +109,8 @@ export async function browse(page, folder) {
     return page.follow(`${ofKey(folder)}?keys${deep ? "" : "&separator=/"}`, draws, { missing: true, signal });
   }
 
-  const lock = (rows) => {
+  const lock = (rows, latestGap) => {
+    locksGap = latestGap;
     locked.clear();
     for (const row of rows) locked.add(row.Key);
     draw();
@@ -108,18 +119,19 @@ export async function browse(page, folder) {
 }
 
 /** Delete exactly the keys that the user confirms. One that is created meanwhile stays. */
-async function removeFolder(folder) {
+async function removeFolder(page, folder) {
   const { data, gap } = await read(`${ofKey(folder)}?keys`, { missing: true });
   const keys = data ?? [];
   if (!keys.length) throw new Error(gap?.text ?? `The folder ${folder} has no keys.`);
-  const effect = [`${plural(keys.length, "key")} in it will be deleted. Their locks will be released.`, gap && ` ${gap.text} Any other key stays.`];
+  const effect = [`${plural(keys.length, "key")} in it will be deleted. Their locks will be released.`, gap && ` ${gap.text} Any other key stays.`, ` ${await undoForecast({ prefix: `key/${folder}` })}`];
   if (!(await confirm(`Delete the folder ${folder}?`, effect, "Delete", { danger: true, scope: scopeNote(false) }))) return;
-  for (let done = 0; done < keys.length; done += BATCH_SIZE) {
+  for (const [n, id] of operationIds(Math.ceil(keys.length / BATCH_SIZE)).entries()) {
+    const done = n * BATCH_SIZE;
     const batch = keys.slice(done, done + BATCH_SIZE).map((Key) => ({ Verb: "delete", KV: { Key } }));
-    await send("PUT", "/v1/batch", batch).catch((error) => {
+    await send("PUT", "/v1/batch", batch, { id }).catch((error) => {
       throw new Error(done ? `Only ${count(done)} of ${plural(keys.length, "key")} were deleted: ${error.message}` : error.message);
     });
   }
   toast(`${plural(keys.length, "key")} in ${folder} deleted`);
-  go(folderLink(folderOf(folder)));
+  page.go(folderLink(folderOf(folder)));
 }

@@ -1,12 +1,12 @@
 // The editor for a new or existing key: its value, flags and lock.
 import { get, path, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
-import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
 import { badge } from "../parts/badge.js";
 import { field, form } from "../parts/form.js";
 import { count, plural } from "../parts/format.js";
+import { operationIds } from "../history/deletion.js";
 import { historyButton } from "../history/list.js";
 import { toast } from "../parts/toast.js";
 import { crumbs, folderLink, folderOf, keyLink, ofKey } from "./names.js";
@@ -38,10 +38,11 @@ export async function edit(page, key, folder = "") {
   const write = (to) => send("PUT", `${ofKey(to)}?${new URLSearchParams({ cas: mine.index(), flags: flags.read().trim() || 0 })}`, new Blob([value.read()]));
 
   async function create() {
-    const to = name.read().trim().replace(/^\/+/, ""); // as `lictor kv put` does
+    const typed = name.read().trim();
+    const to = folder && typed.startsWith(folder) ? typed : typed.replace(/^\/+/, ""); // as `lictor kv put` does
     if (!(await write(to))) throw new Error("A key with this name already exists.");
     toast(`Key ${to} created`);
-    go(keyLink(to), { replace: true });
+    page.go(keyLink(to), { replace: true });
   }
 
   const save = () =>
@@ -51,10 +52,11 @@ export async function edit(page, key, folder = "") {
 
   const remove = mine.deleteButton({
     name: () => key,
+    object: () => `key/${key}`,
     effect: (row) => (row.Session ? "A session holds its lock, so an application may be using it." : "Applications will no longer be able to read it."),
     scope: () => scopeNote(false),
-    write: (row) => send("DELETE", `${ofKey(key)}?cas=${row.ModifyIndex}`),
-    then: () => go(folderLink(folderOf(key))),
+    write: (row) => send("DELETE", `${ofKey(key)}?cas=${row.ModifyIndex}`, undefined, { id: operationIds(1)[0] }),
+    then: () => page.go(folderLink(folderOf(key))),
   });
 
   page.title(key ? key.slice(folderOf(key).length) : "New key", key && [historyButton(() => `key/${key}`), remove]);
@@ -64,7 +66,7 @@ export async function edit(page, key, folder = "") {
     scope: scopeNote(false),
     submit: key ? save : create,
     edited: mine.edited,
-    cancel: () => go(folderLink(folderOf(key || folder))),
+    cancel: () => page.go(folderLink(folderOf(key || folder))),
   });
   const card = h("section", { class: "card" }, element);
   page.root.append(crumbs(key || folder), mine.frame(key ? h("div", { class: "editor" }, card, h("aside", { class: "card facts", "aria-label": "About this key" }, lock, facts)) : card));
@@ -77,19 +79,20 @@ export async function edit(page, key, folder = "") {
     return;
   }
 
-  function tell(row) {
+  function tell(row, gap) {
     const term = (label, text) => [h("dt", {}, label), h("dd", {}, text)];
     fill(facts, row && [term("Changed at index", count(row.ModifyIndex)), term("Created at index", count(row.CreateIndex)), term("Lock acquired", plural(row.LockIndex, "time"))]);
+    if (gap?.isFailure) return fill(lock, h("h2", {}, "Lock unknown"), h("p", { class: "hint" }, gap.text));
     if (!row?.Session) return fill(lock, h("h2", {}, "Not locked"), h("p", { class: "hint" }, "A session can lock a key, to give one application exclusive access to a resource."));
     fill(lock, h("h2", {}, badge("Locked", "note")), holder(row.Session, page.signal));
   }
 
   await page.follow(
     ofKey(key),
-    (rows) => {
+    (rows, gap) => {
       const row = rows?.[0] ?? null;
       mine.arrives(row);
-      tell(row);
+      tell(row, gap);
     },
     { missing: true },
   );

@@ -1,5 +1,6 @@
 // Edits a key's value as text or, if it is binary, as base64 with a hex dump.
 import { fill, h, uid } from "../dom.js";
+import { formatJson } from "../json.js";
 import { size } from "../parts/format.js";
 import { toast } from "../parts/toast.js";
 
@@ -103,7 +104,7 @@ export function valueField(changed) {
     const bytes = read();
     forms.forEach((one, n) => one.setAttribute("aria-pressed", String(binary === (n === 1))));
     const json = binary ? null : jsonState(input.value);
-    format.hidden = !json || json.problem !== "" || !JSON.rawJSON;
+    format.hidden = !json || json.problem !== "";
     dump.hidden = !binary || !bytes?.length;
     if (!dump.hidden) fill(dump, hex(bytes.subarray(0, DUMP_BYTES)), bytes.length > DUMP_BYTES && `\n… ${size(bytes.length - DUMP_BYTES)} more`);
     showError(bytes ? "" : "This is not valid base64.");
@@ -111,8 +112,7 @@ export function valueField(changed) {
   }
 
   function pretty() {
-    const asWritten = (key, value, { source }) => (typeof value === "number" ? JSON.rawJSON(source) : value);
-    input.value = JSON.stringify(JSON.parse(input.value, asWritten), null, 2);
+    input.value = formatJson(input.value);
     edited();
   }
 

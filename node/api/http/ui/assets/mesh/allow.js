@@ -1,5 +1,5 @@
 // A button that writes the intention to allow denied calls.
-import { get, path, send } from "../api.js";
+import { events, get, path, send } from "../api.js";
 import { globalScope, scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
 import { effect, locate, sourceOf, withJwt } from "../intentions/rows.js";
@@ -15,6 +15,7 @@ import { isAudited } from "./figures.js";
 const REPORT_DELAY_MS = 15000;
 const allowed = new Map();
 const pending = new Set();
+events.addEventListener("token", () => allowed.clear());
 
 const targetName = (service, port) => (port ? `port ${port} of ${service}` : service);
 const granted = () => h("p", { class: "granted" }, badge("Allowed, starting with the next call", "good"));
@@ -48,10 +49,11 @@ export function allowButton(calls) {
   return h("button", { class: "button primary allow", type: "button", title: label, onclick: onClick }, icon("check"), h("span", { dir: "auto" }, label));
 }
 
+const intentionsTo = async (destination, options) => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`, options))[0];
+
 /** Allow a pair, or only its named `port`, by the intentions as they are now, since a sidecar's report may be stale. Return the intention that was written, or false. */
 async function allow(source, destination, port) {
-  const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
-  const rows = await read();
+  const rows = await intentionsTo(destination);
   const deciding = async (change) => (await verdictsOf([[source, destination]], rows, change))[0].decided;
   const [{ decided: matching, overrides }] = await verdictsOf([[source, destination]], rows);
   const [assumed] = await verdictsOf([[source, destination]], rows, { Intentions: [{ SourceName: sourceOf(source), DestinationName: destination, Action: "allow" }] });
@@ -66,18 +68,35 @@ async function allow(source, destination, port) {
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.
   const overridden = exact?.Action === "deny" ? await deciding({ Delete: [exact.ID] }) : matching;
   if (overridden?.Permissions?.length) return explainPermissions(overridden);
+  if (assumed.overall === "deny") throw new Error(describeDenial(assumed));
   const question = `Allow ${source} to call ${targetName(destination, port)}?`;
   const outcome = exact ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
   const text = matching ? `The intention ${pairOf(matching)} denies these calls. ${outcome}` : "An intention for this pair will be created.";
   if ((matching || globalScope()) && !(await confirm(question, text, "Allow", { scope: scopeNote(true) }))) return false;
   // If the intentions changed while the dialog was open, decide again.
-  if (JSON.stringify(await read()) !== JSON.stringify(rows)) return allow(source, destination, port);
+  if (JSON.stringify(await intentionsTo(destination)) !== JSON.stringify(rows)) return allow(source, destination, port);
   const body = { SourceName: sourceOf(source), DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
   if (port) body.Ports = [...(matching?.Ports ?? []), port]; // the ports that it allows already stay allowed
   // Both requests fail if the pair's intention was changed concurrently.
   if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);
   else await send("POST", "/v1/connect/intentions", body);
+  await requireAllowed(source, destination);
   return body;
+}
+
+function describeDenial({ decided }) {
+  if (!decided) return "An intention for this pair would not allow these calls. To find the cause, run lictor why.";
+  return `The intention ${pairOf(decided)} denies these calls, and takes precedence. Change it in Intentions.`;
+}
+
+/** Ask the server after the write, even if the user has left the view. Throws unless the calls are allowed. */
+async function requireAllowed(source, destination) {
+  const options = { signal: null };
+  const ask = async () => verdictsOf([[source, destination]], await intentionsTo(destination, options), {}, options);
+  const [verdict] = await ask().catch((error) => {
+    throw new Error(`The intention was written, but it is not known whether the calls are allowed: ${error.message}`);
+  });
+  if (verdict.overall === "deny") throw new Error(`The intention was written, but the calls are still denied. ${describeDenial(verdict)}`);
 }
 
 /** Explain why a pair is not simply allowed; return false. */

@@ -1,4 +1,5 @@
 // Statistics for one or more pairs of services, and the colour that represents them.
+import { figure } from "../parts/figure.js";
 import { ms, plural, rate, share, size } from "../parts/format.js";
 import { isGateway } from "../parts/kinds.js";
 import { onStatus } from "../status.js";
@@ -62,8 +63,11 @@ export function loadParts({ calls, connections, bytes }) {
 
 export const formatLoad = (figures) => loadParts(figures).join(", ");
 
-/** Format a cell of a "Calls/s" column. */
-export const rateCell = (figures) => (figures.connections > figures.calls ? formatLoad(figures) : rate(figures.calls));
+/** Return a load as a figure. */
+export const loadFigure = (gap, figures) => figure(gap, figures.calls + figures.connections, () => formatLoad(figures));
+
+/** Return a cell of a "Calls/s" column. */
+export const rateCell = (gap, figures) => (figures.connections > figures.calls ? loadFigure(gap, figures) : figure(gap, figures.calls, rate));
 
 /** Format a latency with at most two significant digits below 100 ms. */
 export const shortMs = (value) => ms(value >= 10 ? Math.round(value) : value);
@@ -77,8 +81,11 @@ const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0
 /** Format the error rate, including the calls that reach no instance. */
 export const formatErrorRate = (figures) => (figures.measured ? share(figures.failureShare) : "not measured");
 
+/** Return the error rate as a figure. */
+export const errorFigure = (gap, figures) => figure(gap, figures.failureShare, () => formatErrorRate(figures));
+
 /** Return the services that have a sidecar which does not report the calls that it allows. */
-export const unreportedServices = (traffic) => new Set((traffic?.Sidecars ?? []).filter((one) => one.ReportsCalls === false).map((one) => one.Service));
+export const unreportedServices = (traffic) => new Set(traffic?.UnreportedServices);
 
 export const NOT_REPORTED = "Not reported: Envoy does not report the calls that it allows.";
 export const COUNTED_BY_CALLERS = "Envoy does not report the calls that it allows, so only HTTP requests from Lictor's own sidecars and gateways are shown.";

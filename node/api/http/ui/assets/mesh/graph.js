@@ -5,6 +5,8 @@
 // stop: the arrow keys move between cards, and Enter selects one.
 import { fill, h, patch, s, set } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
+import { asKnown } from "../parts/badge.js";
+import { markOf } from "../parts/figure.js";
 import { icon } from "../parts/icon.js";
 import { share } from "../parts/format.js";
 import { EXTERNAL, isGateway, KIND_NAMES } from "../parts/kinds.js";
@@ -34,12 +36,13 @@ const margin = (card) => (card.narrow ? 12 : 28);
 const cardSize = ({ width, height, vertical }) => (vertical ? { width: height, height: width } : { width, height });
 
 /** Return the lines of an edge's label: its rate, p99 latency and error rate. */
-function labelOf(figures, card) {
+function labelOf({ figures, gap }, card) {
+  if (gap?.isFailure) return [];
   const { blocked, calls, connections, p99, failureShare } = figures;
   if (blocked || !(calls || connections)) return blocked ? ["rejected"] : [];
   const volume = [...loadParts(figures), p99 > 0 && shortMs(p99)].filter(Boolean);
   const errors = failureShare ? [share(failureShare), "errors"] : [];
-  return (card === LARGE && !figures.bytes ? [volume.join(", "), errors.join(" ")] : [...volume, ...errors]).filter(Boolean);
+  return (card === LARGE && !figures.bytes ? [volume.join(", "), errors.join(" ")] : [...volume, ...errors]).concat(markOf(gap)).filter(Boolean);
 }
 
 /** Return a layout's bounds on the screen, including the margin. */
@@ -226,10 +229,11 @@ export function graph({ select, signal }) {
   function drawNode(item, node) {
     const { x, y } = centre(node.id);
     const group = isGroup(node.id);
+    const status = asKnown(node.status, node.statusGap);
     item.element.style.transform = `translate(${x}px, ${y}px)`;
     for (const one of ["bad", "warn"]) item.element.classList.toggle(one, node.tone === one);
     item.back.toggleAttribute("hidden", !group);
-    set(item.mark, { d: MARKS[node.status] ?? MARKS.none, class: `mark ${node.status}` });
+    set(item.mark, { d: MARKS[status] ?? MARKS.none, class: `mark ${status in MARKS ? status : "none"}` });
     item.element.classList.toggle("gateway", isGateway(node.kind));
     item.element.classList.toggle(EXTERNAL, node.kind === EXTERNAL);
     const { width } = cardSize(card);
@@ -247,7 +251,7 @@ export function graph({ select, signal }) {
     const severity = (edge) => ["warn", "bad"].indexOf(edge.tone);
     const reserveLabel = (edge) => {
       const [x, y] = line(positions.get(edge.from), positions.get(edge.to), lines.get(edge.id) ?? [], card).middle;
-      const height = labelOf(edge.figures, card).length * LABEL_LINE_HEIGHT;
+      const height = labelOf(edge, card).length * LABEL_LINE_HEIGHT;
       if (occupied.some((one) => Math.abs(one.x - x) < LABEL_WIDTH && Math.abs(one.y - y) < (one.height + height) / 2)) return false;
       occupied.push({ x, y, height });
       return true;
@@ -279,7 +283,7 @@ export function graph({ select, signal }) {
     const [x, y, direction] = end;
     set(item.tip, { d: figures.blocked ? `M${x - 7 * direction} ${y - 8}v16` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
     const [left, top] = card.vertical ? middle.toReversed() : middle;
-    const label = labelOf(figures, card);
+    const label = labelOf(edge, card);
     set(item.label, { transform: card.vertical ? TRANSPOSE : null });
     patch(item.label, label.map((text, n) => s("tspan", { x: left, y: top + 4 + (n - (label.length - 1) / 2) * LABEL_LINE_HEIGHT }, text)));
   }

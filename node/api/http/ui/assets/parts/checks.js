@@ -1,13 +1,14 @@
 // Health checks with their latest output, and the details of an instance.
 import { path } from "../api.js";
 import { h } from "../dom.js";
+import { silenceOf } from "../traffic/live.js";
 import { badge, health, tag, worst } from "./badge.js";
 import { address, ago, plural } from "./format.js";
 
 const RANK = { critical: 0, warning: 1, passing: 2 };
 
 /** Return checks as a list, the worst first. */
-export const checkList = (checks) =>
+export const checkList = (checks, gap) =>
   h(
     "ul",
     { class: "checks" },
@@ -17,7 +18,7 @@ export const checkList = (checks) =>
         h(
           "li",
           {},
-          h("p", {}, health(check.Status), " ", h("b", { dir: "auto" }, check.Name), check.Type && h("span", { class: "faint" }, ` ${check.Type}${check.Interval ? `, every ${check.Interval}` : ""}`)),
+          h("p", {}, health(gap, worst([check])), " ", h("b", { dir: "auto" }, check.Name), check.Type && h("span", { class: "faint" }, ` ${check.Type}${check.Interval ? `, every ${check.Interval}` : ""}`)),
           check.Notes && h("p", { class: "faint", dir: "auto" }, check.Notes),
           check.Output && h("pre", { dir: "auto" }, check.Output.trim()),
         ),
@@ -30,7 +31,7 @@ export const metadata = (meta) =>
 
 /** Return an instance's row of `/v1/mesh/traffic`; undefined if it has no sidecar, and null if that is unknown. `checks`: its node's. */
 export function sidecarOf(traffic, gap, { node, id, checks }) {
-  const isAgentDown = traffic?.Silent.includes(node) || checks.some((one) => one.CheckID === "serfHealth" && one.Status === "critical");
+  const isAgentDown = silenceOf(traffic, [node]) || checks.some((one) => one.CheckID === "serfHealth" && one.Status === "critical");
   if (isAgentDown || gap?.isFailure) return null; // the last report would still say that it is ready
   return traffic?.Sidecars.find((one) => one.Node === node && one.Instance === id) ?? (gap ? null : undefined);
 }
@@ -43,10 +44,10 @@ export function sidecarBadge(sidecar) {
 }
 
 /** Return everything about an instance: a row of `/v1/health/service/…`, and its sidecar. */
-export function instanceDetails({ Node, Service, Checks }, sidecar) {
+export function instanceDetails({ Node, Service, Checks, gap }, sidecar) {
   const tags = Service.Tags ?? [];
   return [
-    h("p", {}, health(worst(Checks)), " ", tags.map(tag)),
+    h("p", {}, health(gap, worst(Checks)), " ", tags.map(tag)),
     h(
       "dl",
       { class: "terms" },
@@ -58,6 +59,6 @@ export function instanceDetails({ Node, Service, Checks }, sidecar) {
       metadata(Service.Meta),
     ),
     h("h3", {}, plural(Checks.length, "check")),
-    checkList(Checks),
+    checkList(Checks, gap?.isFailure ? gap : null),
   ];
 }

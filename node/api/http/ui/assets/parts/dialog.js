@@ -45,7 +45,7 @@ export function dialog(title, content, { side = false } = {}) {
     element.addEventListener("click", (event) => isPressedOutside && isOutside(element, event) && dismiss(event));
     document.body.append(element);
     element.showModal();
-    element.querySelector(".body :is(input, select, textarea, button, a)")?.focus();
+    element.querySelector(".body :is(input:not([type=radio]), :checked, select, textarea, button, a)")?.focus();
   });
 }
 
@@ -70,5 +70,7 @@ export const confirm = async (title, text, action, { danger = false, scope } = {
     ),
   ])) === true;
 
-// Close open dialogs on navigation.
-addEventListener("lictor:navigate", () => document.querySelectorAll("dialog[open]").forEach((one) => one.close()));
+/** Close the open dialogs; by default, all of them. */
+export function closeDialogs(shouldClose = () => true) {
+  for (const one of document.querySelectorAll("dialog[open]")) if (shouldClose(one)) one.close();
+}

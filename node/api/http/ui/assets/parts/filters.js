@@ -1,10 +1,10 @@
 // A table's mutually exclusive filters: a row of buttons, or a dropdown if there are many.
 import { h, patch } from "../dom.js";
-import { count } from "./format.js";
+import { figure, figureText } from "./figure.js";
 
 const BUTTONS = 6;
 
-/** `choose` receives the index of the chosen filter. `update` takes that index and each filter's row count. */
+/** `choose` receives the index of the chosen filter. `update` takes that index and each filter's `[gap, row count]`. */
 export const filterBar = (titles, choose) => (titles.length > BUTTONS ? list : row)(titles, choose);
 
 function row(titles, choose) {
@@ -14,12 +14,12 @@ function row(titles, choose) {
     update: (chosen, counts) =>
       buttons.forEach((button, n) => {
         button.setAttribute("aria-pressed", String(n === chosen));
-        patch(button.lastChild, count(counts[n]));
+        patch(button.lastChild, figure(...counts[n]));
       }),
   };
 }
 
-/** The dropdown hides filters that match no rows. */
+/** The dropdown hides the filters that are known to match no rows. */
 function list(titles, choose) {
   const options = titles.map((title, n) => h("option", { value: n }));
   const element = h("select", { "aria-label": "Show", onchange: () => choose(Number(element.value)) }, options);
@@ -27,8 +27,8 @@ function list(titles, choose) {
     element,
     update(chosen, counts) {
       options.forEach((option, n) => {
-        patch(option, `${titles[n]} (${count(counts[n])})`);
-        option.hidden = option.disabled = n > 0 && n !== chosen && !counts[n];
+        patch(option, `${titles[n]} (${figureText(...counts[n])})`);
+        option.hidden = option.disabled = n > 0 && n !== chosen && !counts[n].some(Boolean);
       });
       element.value = chosen;
     },

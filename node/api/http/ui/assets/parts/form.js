@@ -13,6 +13,8 @@
 //     })
 import { fill, h, uid } from "../dom.js";
 import { guard } from "../editing/guard.js";
+import { mayDiscard } from "./dialog.js";
+import { toast } from "./toast.js";
 
 /** Return a field for `form`. `suggestions`: autocomplete values. */
 export function field(name, label, options = {}) {
@@ -89,22 +91,26 @@ export function form({ fields, action, submit, cancel, scope, edited, danger = f
     const invalid = fields.filter((one) => !one.valid());
     fill(problem);
     if (invalid.length) return invalid[0].input.focus();
-    button.disabled = true;
+    button.ariaDisabled = true; // a disabled button would lose the focus
     try {
       await submit(Object.fromEntries(fields.map((one) => [one.name, one.read()])));
     } catch (error) {
-      fill(problem, error.message).scrollIntoView({ block: "nearest" });
+      if (element.isConnected) fill(problem, error.message).scrollIntoView({ block: "nearest" });
+      else toast(`${action} failed: ${error.message}`, "bad"); // the user has left
     } finally {
-      button.disabled = false;
+      button.ariaDisabled = null;
     }
   };
+  async function onCancel() {
+    if (await mayDiscard(element.parentNode)) cancel();
+  }
   const element = h(
     "form",
     { class: "form", novalidate: true, onsubmit: onSubmit },
     fields.map((one) => one.element),
     scope,
     problem,
-    h("div", { class: "actions" }, cancel && h("button", { class: "button", type: "button", onclick: () => cancel() }, "Cancel"), button),
+    h("div", { class: "actions" }, cancel && h("button", { class: "button", type: "button", onclick: onCancel }, "Cancel"), button),
   );
   guard(element, edited ?? (() => typed() !== initial));
   return element;

@@ -21,6 +21,9 @@ export function rate(value) {
   return value ? String(Number(value.toPrecision(2))) : "0";
 }
 
+/** 12.345 → 12.3/s */
+export const perSecond = (value) => `${rate(value)}/s`;
+
 /** Milliseconds: 0.82 → 0.82 ms; 1530 → 1.5 s */
 export const ms = (value) => `${rate(value >= 999.5 ? value / 1000 : value).replace(/\.0$/, "")} ${value >= 999.5 ? "s" : "ms"}`;
 

@@ -1,9 +1,9 @@
 // The instances of a service or gateway, with a details panel for each.
 import { path } from "../api.js";
 import { h, patch } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
-import { followTraffic } from "../traffic/live.js";
-import { asKnown, health, tag, worst } from "./badge.js";
+import { NOT_LOADED, gapOfRow, worstGap } from "../gaps.js";
+import { followTraffic, silenceOf } from "../traffic/live.js";
+import { health, tag, worst } from "./badge.js";
 import { instanceDetails, sidecarBadge, sidecarOf } from "./checks.js";
 import { dialog } from "./dialog.js";
 import { address, ago } from "./format.js";
@@ -15,7 +15,7 @@ const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
 const instanceName = ({ ID, Meta }) => (Meta?.["pod-name"] && Meta["k8s-namespace"] ? `pod ${Meta["k8s-namespace"]}/${Meta["pod-name"]}` : ID);
 
 /** A proxy's health check lags behind its disconnection. */
-const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(asKnown(worst(row.Checks), row.gap)));
+const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health(row.gap, "warning", "Proxy disconnected") : health(row.gap, worst(row.Checks)));
 
 /** Return an instance's checks, and those of its sidecar that fail for another reason. `lictor health` counts them too. */
 function checksOf({ Node, Service, Checks }, proxies) {
@@ -26,7 +26,7 @@ function checksOf({ Node, Service, Checks }, proxies) {
 
 /**
  * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with `{ rows, rowsGap,
- * traffic, trafficGap }`: the instances and the mesh traffic, each null until it has loaded, and their gaps.
+ * traffic, trafficGap, silence }`: the instances and the mesh traffic, each null until it has loaded, their gaps, and `silenceOf` their nodes.
  * `gateway`: the instances are their own proxies.
  */
 export function instanceTable(page, service, { empty, gateway = false }) {
@@ -65,16 +65,16 @@ export function instanceTable(page, service, { empty, gateway = false }) {
     const sidecar = sidecarOf(traffic, gaps.traffic, { node: row.Node.Node, id: row.Service.ID, checks: row.Checks });
     // A visible instance has all its own checks. Those of its sidecar may be hidden, but it reports its state too.
     const isSidecarKnown = gaps.proxies?.isHidden && (sidecar === undefined || sidecar?.Ready);
-    const gap = (!gaps.rows?.isHidden && gaps.rows) || (!isSidecarKnown && gaps.proxies);
+    const gap = worstGap(gapOfRow(gaps.rows), isSidecarKnown ? null : gaps.proxies);
     return { ...row, Checks: checksOf(row, proxies), sidecar, gap };
   }
 
   function draw(onChange) {
     const all = rows && rows.map(describe);
-    if (all) instances.update(all, gaps.rows);
+    if (all) instances.update(all, gaps.rows, gaps.proxies);
     const current = opened && all.find((row) => key(row) === opened.key);
     if (opened) patch(opened.content, current ? instanceDetails(current, current.sidecar) : h("p", {}, "This instance is no longer listed."));
-    onChange({ rows: all, rowsGap: gaps.rows, traffic, trafficGap: gaps.traffic });
+    onChange({ rows: all, rowsGap: gaps.rows, traffic, trafficGap: gaps.traffic, silence: silenceOf(traffic, all?.map((row) => row.Node.Node)) });
   }
 
   return {

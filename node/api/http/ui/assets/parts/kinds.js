@@ -20,6 +20,6 @@ export const kindLabel = (kind) =>
 
 export const serviceLink = (name, kind) => (isGateway(kind) ? path`/ui/gateways/${name}` : path`/ui/services/${name}`);
 
-/** Call `onKinds` with a Map from service name to kind, now and periodically. */
+/** Call `onKinds` with a Map from service name to kind, now and periodically. A service on hidden nodes has the kind "". */
 export const followKinds = (page, onKinds) =>
-  page.follow("/v1/internal/ui/service-kinds", (kinds) => onKinds(new Map(Object.entries(kinds ?? {}))), { block: false, everyS: 10, optional: true });
+  page.follow("/v1/internal/ui/service-kinds", (kinds, gap) => onKinds(new Map(Object.entries(kinds ?? {})), gap), { block: false, everyS: 10, optional: true });

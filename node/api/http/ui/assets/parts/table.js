@@ -5,7 +5,8 @@
 //       label: "Keys",
 //       columns: [
 //         { title: "Key", cell: (row) => row.Key, sort: (row) => row.Key },        // the first names the row
-//         { title: "Flags", cell: (row) => row.Flags, end: true, wide: true },     // end: numbers; wide: not on phones; short: on one line
+//         { title: "Flags", cell: (row, gap) => figure(gap, row.Flags), end: true },    // end: a figure
+//         { title: "Lock", cell: (row) => row.Session, wide: true },               // wide: not on phones; short: on one line
 //       ],
 //       key: (row) => row.Key,                        // a row's stable identity
 //       text: (row) => `${row.Key} ${row.Flags}`,     // the searchable text
@@ -16,6 +17,8 @@
 //     page.root.append(shown.element);
 //     shown.update(rows, gap);
 import { arrange, fill, h, patch, uid } from "../dom.js";
+import { gapOfRow, worstGap } from "../gaps.js";
+import { figureText, requireFigure } from "./figure.js";
 import { filterBar } from "./filters.js";
 import { count } from "./format.js";
 import { icon } from "./icon.js";
@@ -24,12 +27,16 @@ const CHUNK = 80;
 const order = new Intl.Collator("en", { numeric: true }).compare;
 const foldCase = (text) => text.normalize("NFKC").toLowerCase();
 
+/** Return the number of a search's results in words. */
+export const foundText = (gap, number) => figureText(gap, number, () => `${count(number)} found`);
+
 export function table({ label, columns, key, text, open, filters = [], empty, search = true }) {
   const params = new URLSearchParams(location.search);
   let rendered = new Map();
   const texts = new WeakMap();
   let rows = null;
   let gap = null;
+  let filterGap = null;
   let limit = CHUNK;
   let sortColumn = 0;
   let descending = false;
@@ -112,15 +119,16 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
       chosen.sort((a, b) => (descending ? -1 : 1) * compare(values.get(a), values.get(b)));
     }
     heads.forEach((head, n) => head.setAttribute("aria-sort", n === sortColumn && by ? (descending ? "descending" : "ascending") : "none"));
-    show.update(filterIndex, [matching.length, ...filters.map(([, wanted]) => matching.filter(wanted).length)]);
+    show.update(filterIndex, [[gap, matching.length], ...filters.map(([, wanted]) => [filterGap, matching.filter(wanted).length])]);
     const visible = chosen.slice(0, limit);
     renderRows(isUpdate && body.matches(":hover") ? inShownOrder(visible) : visible);
     more.hidden = chosen.length <= limit;
     fill(more, `Show more (${count(chosen.length)} total)`);
-    fill(found, words.length ? `${count(chosen.length)} found` : "");
+    const chosenGap = filterIndex ? filterGap : gap;
+    fill(found, words.length > 0 && foundText(chosenGap, chosen.length));
     grid.hidden = !chosen.length;
     bar.hidden = !rows.length;
-    patch(nothing, !rows.length ? empty?.(gap) : !chosen.length && h("p", { class: "nothing" }, gap ? "Nothing visible matches. " : "Nothing matches. ", clear()));
+    patch(nothing, !rows.length ? empty?.(gap) : !chosen.length && h("p", { class: "nothing" }, chosenGap ? "Nothing visible matches. " : "Nothing matches. ", clear()));
   }
 
   const clear = () =>
@@ -139,7 +147,7 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     rendered = new Map();
     for (const row of wanted) {
       const name = String(key(row));
-      const signature = JSON.stringify(row);
+      const signature = JSON.stringify([row, gap]);
       const line = before.get(name);
       if (line && line.signature !== signature) patch(line.element, cellsOf(row));
       rendered.set(name, { signature, element: line?.element ?? h("tr", { data: { key: name } }, cellsOf(row)) });
@@ -150,7 +158,8 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
 
   function cellsOf(row) {
     return columns.map((column, n) => {
-      const content = column.cell(row);
+      const content = column.cell(row, gapOfRow(gap));
+      if (column.end) requireFigure(content);
       if (n || !open) return h(n ? "td" : "th", { scope: n ? null : "row", class: cellClass(column), dir: "auto" }, content);
       const target = typeof open(row) === "string" ? { href: open(row) } : { href: "#", onclick: (event) => (event.preventDefault(), open(row)()) };
       return h("th", { scope: "row", class: cellClass(column) }, h("a", { ...target, class: "row", dir: "auto" }, content));
@@ -175,10 +184,11 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
 
   return {
     element,
-    /** Replace the rows. `nextGap`: what they lack; see gaps.js. */
-    update(next, nextGap = null) {
+    /** Replace the rows. `nextGap`: what they lack; see gaps.js. `others`: the gaps of further responses that the filters use. */
+    update(next, nextGap, ...others) {
       rows = next;
       gap = nextGap;
+      filterGap = worstGap(gap, ...others);
       draw(true);
     },
   };

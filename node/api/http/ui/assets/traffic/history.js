@@ -3,7 +3,8 @@
 import { get, path } from "../api.js";
 import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { fill, h, s, set } from "../dom.js";
-import { ms, plural, rate, share } from "../parts/format.js";
+import { figure } from "../parts/figure.js";
+import { ms, perSecond, plural, share } from "../parts/format.js";
 
 const MINUTE_MS = 60 * 1000;
 /** The time axis covers the shortest of these that holds all points, so a new cluster's charts are readable. */
@@ -12,7 +13,7 @@ const CHANGES_REFRESH_MS = 15000;
 const [WIDTH, HEIGHT] = [600, 100];
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const UNREPORTED = "Not reported: Envoy does not report the calls that it allows, so the charts omit them.";
-const perSecond = (value) => `${rate(value)}/s`;
+const MAY_BE_LOW = { text: "The record of a server is missing, so this may be too low." };
 const errorShare = (point) => (point.CallsPerSecond ? Math.min(1, point.ErrorsPerSecond / point.CallsPerSecond) : null);
 
 /** A series is its label, its CSS class, and a function that returns a point's value, or null if it has none. */
@@ -44,6 +45,7 @@ export function historyCharts(page, service, { gateway = false, onHistory } = {}
   const element = h("section", { class: "card history", "aria-label": "Last hour" }, h("header", {}, h("h2", {}, "Last hour"), note), grid);
   let remark = "";
   let unreported = false;
+  let historyGap = null;
 
   /** A point's horizontal position, from 0 to 1. */
   const position = (point) => 1 - (end - point.at) / (spanMin * MINUTE_MS);
@@ -76,8 +78,9 @@ export function historyCharts(page, service, { gateway = false, onHistory } = {}
         fill(axis, [`${spanMin} min ago`, `${spanMin / 2} min`, "now"].map((text) => h("span", {}, text)));
       },
       show(shown, isSelected) {
+        const gap = (isSelected ? null : historyGap) ?? (shown?.mayBeLow ? MAY_BE_LOW : null);
         const known = series.filter(([, , value]) => shown && value(shown) !== null);
-        fill(values, known.length ? known.map(([label, name, value]) => h("span", { class: name }, label && h("small", {}, `${label} `), format(value(shown)))) : "–");
+        fill(values, known.length ? known.map(([label, name, value]) => h("span", { class: name }, label && h("small", {}, `${label} `), figure(gap, value(shown), format))) : "–");
         set(cursor, { hidden: !isSelected, style: { "--at": isSelected ? position(shown) : 0 } });
       },
     };
@@ -112,6 +115,7 @@ export function historyCharts(page, service, { gateway = false, onHistory } = {}
 
   function update(history, gap) {
     onHistory?.(history, gap);
+    historyGap = gap;
     const { Points, StepSeconds, CompleteSince, UnreachableServers } = history;
     const since = Date.parse(CompleteSince);
     // Where a server's record is missing, zero means unknown, and is drawn as a gap.
@@ -120,8 +124,8 @@ export function historyCharts(page, service, { gateway = false, onHistory } = {}
     stepMs = StepSeconds * 1000;
     spanMin = SPANS_MIN.find((minutes) => points.length * StepSeconds <= minutes * 60) ?? SPANS_MIN.at(-1);
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
-    if (gap) remark = gap.text;
-    else if (!CompleteSince && selectedDatacenter) remark = "The history of another datacenter requires read access to all services and nodes.";
+    if (gap?.isHidden && selectedDatacenter) remark = "The history of another datacenter requires read access to all services and nodes.";
+    else if (gap) remark = gap.text;
     else if (UnreachableServers) remark = `The history of ${plural(UnreachableServers, "unreachable server")} is missing, so values may be too low.`;
     else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
     else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";

@@ -17,14 +17,14 @@ export function followTraffic(page, onTraffic, options) {
   return page.follow("/v1/mesh/traffic", update, { optional: true, ...options });
 }
 
-/** Return the gap that silent agents leave in the calls of these sidecars, if any. */
-export function silenceOf(traffic, nodes) {
-  const silent = traffic?.Silent.filter((node) => nodes.includes(node)) ?? [];
+/** Return the gap that agents without a recent report leave in the calls on these nodes, or null. */
+export function silenceOf(traffic, nodes = []) {
+  const silent = [...(traffic?.Silent ?? []), ...(traffic?.Late ?? [])].filter((node) => nodes.includes(node));
   return silent.length ? { text: `The traffic on ${silent.join(", ")} is unknown: no report has come from there.` } : null;
 }
 
 /** Return the services with a sidecar in audit mode, which allows the calls that intentions deny. */
-export const auditedServices = (traffic) => new Set(traffic?.Sidecars.filter((one) => one.Intentions === "audit").map((one) => one.Service));
+export const auditedServices = (traffic) => new Set(traffic?.AuditedServices);
 
 /** Return the latest figures in a service's history, as `total` does, with their `pair`; undefined if they may be too low. */
 export function latestTotal({ Points, CompleteSince, UnreachableServers }) {

@@ -6,6 +6,7 @@ import { peeringLinks } from "../datacenters/peerings.js";
 import { fill, h, patch } from "../dom.js";
 import { timeline } from "../history/list.js";
 import { badge, health } from "../parts/badge.js";
+import { figure } from "../parts/figure.js";
 import { ago, count, plural } from "../parts/format.js";
 import { none } from "../parts/states.js";
 import { onStatus } from "../status.js";
@@ -42,8 +43,8 @@ export async function show(page) {
     } else if (autopilot) {
       const all = Object.values(autopilot.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
       const leader = all.find((one) => one.ID === autopilot.Leader);
-      patch(summary, autopilotGap ? [health("none", "Unknown"), none(autopilotGap)] : describeQuorum(autopilot, all, leader));
-      patch(servers, all.map((one) => serverCard(one, leader, autopilotGap ? "unknown" : states.get(one.Name))));
+      patch(summary, autopilotGap ? [health(autopilotGap, "none", "Unknown"), none(autopilotGap)] : describeQuorum(autopilot, all, leader));
+      patch(servers, all.map((one) => serverCard(one, leader, autopilotGap ? "unknown" : states.get(one.Name), autopilotGap)));
     } else return;
     if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, events, h("div", { class: "cards halves" }, roots, leaves), callers.element);
   }
@@ -58,7 +59,7 @@ export async function show(page) {
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state, gap) => {
       autopilot = state;
-      autopilotGap = gap?.isFailure && gap;
+      autopilotGap = gap?.isFailure ? gap : null;
       if (!autopilotGap) outage = null;
       draw();
     }),
@@ -83,7 +84,7 @@ function describeQuorum(state, all, leader) {
         ? "There is only one server. If it goes down, writes fail until it is back."
         : "If another server goes down, the cluster loses quorum and writes fail until one is back.";
   return [
-    health(!leader ? "critical" : state.Healthy ? "passing" : "warning", !leader ? "No leader" : state.Healthy ? "All servers are healthy" : "Not all servers are healthy"),
+    health(null, !leader ? "critical" : state.Healthy ? "passing" : "warning", !leader ? "No leader" : state.Healthy ? "All servers are healthy" : "Not all servers are healthy"),
     h("p", {}, leader && [h("b", {}, leader.Name), " is the leader in term ", h("b", {}, count(leader.LastTerm)), ". "], message),
   ];
 }
@@ -108,27 +109,27 @@ function describeOutage(problem, probed) {
   const advice = problem.Code === "quorum-lost" && up < quorum
     ? `Bring back ${plural(quorum - up, "more server")}. If an agent does not start, run lictor status on its host to see why.`
     : `To fix it: ${problem.Remedy}`;
-  return [health("critical", "No leader"), h("p", {}, `This agent reaches ${up} of ${plural(probed.length, "server")}, and a quorum is ${quorum}. `, advice)];
+  return [health(null, "critical", "No leader"), h("p", {}, `This agent reaches ${up} of ${plural(probed.length, "server")}, and a quorum is ${quorum}. `, advice)];
 }
 
 const probedServerCard = (one, state) => h(
   "section",
   { class: "card" },
   h("h2", {}, one.Node),
-  h("p", {}, livenessBadge(state) ?? health(...PROBED_STATES[one.State])),
+  h("p", {}, livenessBadge(state) ?? health(null, ...PROBED_STATES[one.State])),
   h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, one.Address))),
   one.Error && h("p", { class: "faint after" }, one.Error),
 );
 
-function serverCard(one, leader, state) {
+function serverCard(one, leader, state, gap) {
   const lag = leader ? Math.max(0, leader.LastIndex - one.LastIndex) : 0;
-  const known = (value) => (one.LastIndex ? value : "Unknown"); // until it has responded to this leader
+  const known = (text) => (one.LastIndex ? figure(gap, one.LastIndex, () => text) : "Unknown"); // until it has responded to this leader
   const term = (name, value) => [h("dt", {}, name), h("dd", {}, value)];
   return h(
     "section",
     { class: "card" },
     h("h2", {}, one.Name),
-    h("p", {}, livenessBadge(state) ?? (one.Healthy ? health("passing") : health("warning", "Not keeping up")), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("Non-voter")),
+    h("p", {}, livenessBadge(state) ?? (one.Healthy ? health(gap, "passing") : health(gap, "warning", "Not keeping up")), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("Non-voter")),
     h(
       "dl",
       { class: "terms" },

@@ -3,7 +3,7 @@ import { create, edit } from "../configuration/editor.js";
 import { FORMS } from "../configuration/forms/index.js";
 import { KINDS, entryLink, summary } from "../configuration/kinds.js";
 import { h } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
+import { NOT_LOADED, worstGap } from "../gaps.js";
 import { icon } from "../parts/icon.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -36,7 +36,7 @@ async function list(page) {
   });
   const shortcuts = [...FORMS.keys()].map((kind) => h("a", { href: `/ui/configuration?new=${kind}` }, KINDS[kind].label));
   page.root.append(h("div", { class: "shortcuts", role: "group", "aria-label": "Create an entry" }, h("span", { class: "faint" }, "Create:"), shortcuts), entries.element);
-  const draw = () => found.others && entries.update([...found.others, ...(found.intentions ?? [])], gaps.others ?? gaps.intentions);
+  const draw = () => found.others && entries.update([...found.others, ...(found.intentions ?? [])], worstGap(gaps.others, gaps.intentions));
   await Promise.all([
     page.follow("/v1/config/", (rows, gap) => {
       gaps.others = gap;

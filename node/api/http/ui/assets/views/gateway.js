@@ -2,13 +2,13 @@
 import { path } from "../api.js";
 import { entryLink } from "../configuration/kinds.js";
 import { fill, h, patch } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
+import { NOT_LOADED, gapOfRow, worstGap } from "../gaps.js";
 import { egressBranches, ingressBranches } from "../gateways/branches.js";
 import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
 import { meshGatewayPage } from "../gateways/mesh.js";
-import { asCurrent, explanation, hasErrors, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
-import { badge, health } from "../parts/badge.js";
+import { asCurrent, explanation, hasErrors, isFailing, stateBadge, trafficFigures, warningBadge } from "../gateways/state.js";
+import { badge } from "../parts/badge.js";
 import { plural, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
@@ -21,7 +21,7 @@ import { liveTap } from "../traffic/tap.js";
 export async function show(page) {
   const name = page.params.gateway;
   let update = null;
-  const start = (gateway, gap) => (update ??= (gateway.Kind === "mesh-gateway" ? meshGatewayPage : createPage)(page, gateway))({ ...gateway, Health: asCurrent(gateway.Health, gap) }, gap);
+  const start = (gateway, gap) => (update ??= (gateway.Kind === "mesh-gateway" ? meshGatewayPage : createPage)(page, gateway))(asCurrent(gateway, gap), gap);
   page.title(name);
   await page.follow(path`/v1/mesh/gateways/${name}`, start, { block: false, everyS: 3 });
 }
@@ -34,6 +34,7 @@ function createPage(page, first) {
   let gap = null;
   let traffic = null;
   let trafficGap = NOT_LOADED;
+  let silence = null;
   let kinds = new Map();
 
   const summary = h("div", {});
@@ -75,7 +76,7 @@ function createPage(page, first) {
           "p",
           { class: "standing" },
           kindLabel(kind),
-          isDegraded ? health("warning", "Degraded") : stateBadge(gateway.Health),
+          isDegraded ? warningBadge("Degraded") : stateBadge(gateway.Health),
           failingListeners > 0 && badge(`${plural(failingListeners, "listener")} failing`, "bad"),
           failing > 0 && badge(`${plural(failing, ingress ? "route" : "service")} failing`, "bad"),
         ),
@@ -85,16 +86,17 @@ function createPage(page, first) {
       ),
     );
     tap.setUnreported(unmeasured);
+    const ratesGap = worstGap(ingress ? gapOfRow(gap) : trafficGap, silence);
     figures.hidden = !rates;
-    patch(figures, rates && trafficFigures(rates));
+    patch(figures, rates && trafficFigures(ratesGap, rates));
     diagram.element.hidden = !branches.length;
-    diagram.update(branches, kinds, gap);
+    diagram.update(branches, kinds, gap, ratesGap);
     certificateSection.hidden = !gateway.Certificates.length;
-    certificates.update(gateway.Certificates);
+    certificates.update(gateway.Certificates, gap);
   }
 
   if (charts) charts.follow();
   followKinds(page, (latest) => ((kinds = latest), draw()));
-  instances.follow((latest) => (({ traffic, trafficGap } = latest), ingress || draw()));
+  instances.follow((latest) => (({ traffic, trafficGap, silence } = latest), draw()));
   return (...latest) => (([gateway, gap] = latest), draw());
 }

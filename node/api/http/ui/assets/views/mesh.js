@@ -1,22 +1,24 @@
 // The live mesh view: calls between services, with their rates, latencies and rejections.
 import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h, patch, uid } from "../dom.js";
+import { NOT_LOADED, gapOfRow, worstGap } from "../gaps.js";
 import { busiest, compose, isGroup, withoutDeparted } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
-import { affectsHealth, errorStatus, formatErrorRate, formatLoad, loadParts, rateCell, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
+import { affectsHealth, errorFigure, errorStatus, formatLoad, loadParts, rateCell, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
 import { idleLists } from "../mesh/idle.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
 import { start } from "../mesh/start.js";
-import { asKnown } from "../parts/badge.js";
-import { count, ms, plural, rate } from "../parts/format.js";
+import { asKnown, catalogStatus, worstStatus } from "../parts/badge.js";
+import { figure, figureText, labelled } from "../parts/figure.js";
+import { count, ms, perSecond, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { followKinds, KIND_NAMES, kindLabel } from "../parts/kinds.js";
 import { empty, none } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { onStatus } from "../status.js";
+import { onStatus, statusGap } from "../status.js";
 import { egressTable } from "../traffic/egress.js";
-import { incomingTotals } from "../traffic/live.js";
+import { incomingTotals, silenceOf } from "../traffic/live.js";
 
 const SAMPLES_MAX = 150;
 /** The name under which the servers are registered. */
@@ -27,11 +29,13 @@ export async function show(page) {
   const state = { focus: params.get("focus") ?? "", selected: params.get("pick") ?? "", list: params.get("as") === "list", search: "" };
   let samples = new Map();
   let traffic = null;
+  let catalog = null;
+  /** The rows of the catalog by name, with those of the services on hidden nodes. */
   let services = null;
   let kinds = new Map();
   let problems = [];
   let shown = null;
-  const gaps = { traffic: null, services: null };
+  const gaps = { traffic: NOT_LOADED, services: NOT_LOADED };
   const incoming = incomingTotals(page, draw);
 
   const graphView = graph({ select, signal: page.signal });
@@ -48,7 +52,7 @@ export async function show(page) {
   const search = h("input", {
     type: "search", placeholder: "Find a service", "aria-label": "Find a service", list: names.id, dir: "auto",
     spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: find,
-    onkeydown: (event) => event.key === "Enter" && found()?.size && focus(shown.all.includes(search.value) ? search.value : [...found()][0]),
+    onkeydown: (event) => event.key === "Enter" && focusFirstMatch(),
   });
   const modes = ["Graph", "List"].map((name, n) =>
     h("button", { type: "button", onclick: () => change({ list: n === 1 }) }, name),
@@ -57,11 +61,11 @@ export async function show(page) {
     label: "Calls",
     columns: [
       { title: "From and to", cell: (row) => [pairName(row), row.kinds.map(kindLabel)], sort: (row) => row.Source },
-      { title: "Calls/s", cell: (row) => rateCell(total([row])), sort: (row) => -row.CallsPerSecond, end: true },
-      { title: "Errors", cell: (row) => formatErrorRate(total([row])), sort: (row) => -total([row]).failureShare, end: true },
-      { title: "Rejected/s", cell: (row) => h("span", { class: isRejected(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
-      { title: "p50", cell: (row) => (row.P50Ms ? ms(row.P50Ms) : "–"), sort: (row) => -row.P50Ms, end: true, wide: true },
-      { title: "p99", cell: (row) => (row.P99Ms ? ms(row.P99Ms) : "–"), sort: (row) => -row.P99Ms, end: true, wide: true },
+      { title: "Calls/s", cell: (row) => rateCell(row.gap, total([row])), sort: (row) => -row.CallsPerSecond, end: true },
+      { title: "Errors", cell: (row) => errorFigure(row.gap, total([row])), sort: (row) => -total([row]).failureShare, end: true },
+      { title: "Rejected/s", cell: (row) => figure(row.gap, row.RefusalsPerSecond, (value) => h("span", { class: isRejected(row) ? "bad-text" : null }, rate(value))), sort: (row) => -row.RefusalsPerSecond, end: true },
+      { title: "p50", cell: (row) => figure(row.gap, row.P50Ms || undefined, ms), sort: (row) => -row.P50Ms, end: true, wide: true },
+      { title: "p99", cell: (row) => figure(row.gap, row.P99Ms || undefined, ms), sort: (row) => -row.P99Ms, end: true, wide: true },
     ],
     key: (row) => `${row.Source}\n${row.Destination}`,
     text: (row) => `${row.Source} ${row.Destination} ${row.Protocol}`,
@@ -104,20 +108,34 @@ export async function show(page) {
   function find({ inputType }) {
     state.search = search.value.trim().toLowerCase();
     const isPicked = !inputType || inputType === "insertReplacementText";
-    const isCertain = () => isPicked || shown.all.filter((name) => name.toLowerCase().includes(state.search)).length === 1;
+    const isCertain = () => isPicked || shown.all.filter(matches).length === 1;
     if (shown?.all.includes(search.value) && isCertain()) focus(search.value);
     else draw();
   }
 
+  const matches = (name) => name.toLowerCase().includes(state.search);
+
+  function focusFirstMatch() {
+    if (!state.search || !shown) return;
+    const id = shown.all.includes(search.value) ? search.value : ([...found()][0] ?? shown.all.find(matches));
+    if (id) focus(id);
+  }
+
+  /** Return the gap that silent agents leave in the calls to these services. */
+  const silenceAt = (members) => silenceOf(traffic, members.flatMap((name) => services.get(name)?.Nodes ?? []));
+  const gapOfPair = (pair) => worstGap(gapOfRow(gaps.traffic), silenceAt([pair.Destination]));
+
   /** The nodes that match the search; null if there is no search. */
   function found() {
     if (!state.search || !shown) return null;
-    return new Set(shown.nodes.filter((node) => [node.name, ...node.members].some((name) => name.toLowerCase().includes(state.search))).map((node) => node.id));
+    return new Set(shown.nodes.filter((node) => [node.name, ...node.members].some(matches)).map((node) => node.id));
   }
 
   function draw() {
-    if (!traffic || !services) return;
-    leaving.update(traffic);
+    if (!traffic || !catalog) return;
+    const onHiddenNodes = [...kinds].filter(([, kind]) => !kind).map(([Name]) => ({ Name, Nodes: [] }));
+    services = new Map([...onHiddenNodes, ...catalog].filter((row) => row.Kind !== "connect-proxy" && row.Name !== SERVERS).map((row) => [row.Name, row]));
+    leaving.update(traffic, gaps.traffic);
     modes.forEach((mode, n) => mode.setAttribute("aria-pressed", String(state.list === (n === 1))));
     const current = withoutDeparted(traffic.Pairs, services);
     const all = [...new Set([...services.keys(), ...current.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
@@ -135,14 +153,15 @@ export async function show(page) {
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
       const stopped = problems.some((one) => isOutage(one) && edge.pairs.some((pair) => pair.Destination === one.Service && pair.ErrorsPerSecond > 0));
-      return { ...edge, figures, tone: stopped ? "bad" : tone(figures) };
+      const gap = isGroup(edge.from) || isGroup(edge.to) ? worstGap(gaps.traffic, silenceAt(edge.pairs.map((pair) => pair.Destination))) : gapOfPair(edge.pairs[0]);
+      return { ...edge, figures, gap, tone: stopped ? "bad" : tone(figures) };
     });
     const drawn = busiest(shown.edges, state.selected);
     if (names.childElementCount !== all.length) fill(names, all.map((name) => h("option", { value: name })));
     drawing.hidden = state.list;
     graphView.element.hidden = legend.hidden = !shown.nodes.length;
     pairs.element.hidden = !state.list;
-    if (state.list) pairs.update(current.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })), gaps.traffic);
+    if (state.list) pairs.update(current.filter((pair) => matches(pair.Source) || matches(pair.Destination)).map(describePair), gaps.traffic, statusGap());
     else graphView.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
     truncationNote.hidden = drawn.length === shown.edges.length;
     fill(truncationNote, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
@@ -151,6 +170,8 @@ export async function show(page) {
     drawPanel();
     drawAlerts();
   }
+
+  const describePair = (pair) => ({ ...pair, gap: gapOfPair(pair), kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] });
 
   function describeNode(node) {
     const members = new Set(node.members);
@@ -161,35 +182,38 @@ export async function show(page) {
     if (!group && served.p99) served.p99 = shown.served.get(node.name).p99;
     const level = Math.min(...problems.filter((one) => members.has(one.Service) && affectsHealth(one)).map((one) => one.Level));
     // Calls reveal more than checks: an app without a check may be down.
-    const byErrors = worst(node.members.map((name) => errorStatus(shown.served.get(name))));
-    const status = asKnown(worst([...node.members.map((name) => services.get(name)), byErrors, { 0: "critical", 2: "warning" }[level]]), gaps.services ?? gaps.traffic);
+    const byErrors = worstStatus(node.members.map((name) => errorStatus(shown.served.get(name))));
+    const status = worstStatus([...node.members.map((name) => services.has(name) && catalogStatus(services.get(name))), byErrors, { 0: "critical", 2: "warning" }[level], gaps.services?.isHidden && "passing"]);
+    const nodeGap = worstGap(gaps.services, gaps.traffic, statusGap());
+    const servedGap = worstGap(incoming.totals.has(node.id) ? null : gaps.traffic, silenceAt(node.members));
     const name = group ? node.name || "others" : node.name;
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
-    const calling = sent.refused && !sent.calls ? "rejected" : `makes ${loadParts(sent)[0]}`;
+    const calling = sent.refused && !sent.calls ? "rejected" : `makes ${figureText(gaps.traffic, sent.calls + sent.connections, () => loadParts(sent)[0])}`;
     const unreported = node.members.some((member) => shown.unreported.has(member));
     const isUnknown = unreported && !served.calls;
-    const rateText = isUnknown && !sent.calls ? "not reported" : (inbound.length || served.calls) && !isUnknown ? formatLoad(served) : outbound.length ? calling : gaps.traffic ? "no visible calls" : "no calls";
-    const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${shortMs(served.p99)}` : rateText;
+    const asServed = (text) => figureText(servedGap, served.calls + served.connections + served.refusals, () => text);
+    const rateText = isUnknown && !sent.calls ? "not reported" : (inbound.length || served.calls) && !isUnknown ? asServed(formatLoad(served)) : outbound.length ? calling : figureText(worstGap(gaps.traffic, servedGap), 0, () => "no calls");
+    const line = group ? `${size}, ${rateText}` : served.p99 && !servedGap ? `${rateText}, p99 ${shortMs(served.p99)}` : rateText;
     return {
-      ...node, status, line, kind, unreported, title: name,
+      ...node, status, statusGap: nodeGap, line, kind, unreported, title: name,
       shortLine: size || rateText.replace("makes ", "").split(", ")[0],
       tone: level === 0 || byErrors === "critical" ? "bad" : level < 3 || byErrors === "warning" ? "warn" : "still",
-      summary: `${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
+      summary: `${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || asKnown(status, nodeGap)}; ${isUnknown ? "incoming calls are not reported" : `serves ${asServed(describeFigures(served))}`}`,
     };
   }
 
   function drawTotals() {
-    const figure = (label, value, style) => h("div", { class: style }, h("dt", {}, label), h("dd", {}, value));
-    const sum = gaps.traffic ? incoming.sum([...services.keys()]) : total(traffic.Pairs);
-    const unknown = gaps.traffic?.isHidden ? "hidden" : "unknown";
+    const gap = worstGap(gaps.traffic, silenceAt([...services.keys()]));
+    const visible = total(traffic.Pairs);
+    const sum = (gaps.traffic?.isHidden && incoming.sum([...services.keys()])) || visible;
     patch(
       totals,
-      figure("Calls", sum ? `${rate(sum.calls)}/s` : unknown),
-      figure("Errors", sum ? formatErrorRate(sum) : unknown, sum?.failureShare >= 0.01 ? "warn" : null),
-      figure("Rejected attempts", sum ? `${rate(sum.refusals)}/s` : unknown, sum?.refusals ? "bad" : null),
-      figure("Active", gaps.traffic ? unknown : count(sum.active)),
-      figure(gaps.services?.isHidden ? "Visible services" : "Services", count(shown.all.length)),
+      labelled("Calls", figure(gap, sum.calls, perSecond)),
+      labelled("Errors", errorFigure(gap, sum), sum.failureShare >= 0.01 && "warn"),
+      labelled("Rejected attempts", figure(gap, sum.refusals, perSecond), sum.refusals > 0 && "bad"),
+      labelled("Active", figure(gap, visible.active)),
+      labelled("Services", figure(worstGap(gaps.services, gaps.traffic), shown.all.length)),
     );
   }
 
@@ -199,7 +223,8 @@ export async function show(page) {
       const name = isGroup(state.focus) ? state.focus.slice("group:".length) || "others" : state.focus;
       patch(breadcrumbs, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
     }
-    idle.update(state.focus ? [] : shown.idle, traffic, { problems, kinds, gap: gaps.traffic, open: !shown.nodes.length });
+    const listed = state.focus ? [] : shown.idle.filter(matches);
+    idle.update(listed, traffic, { problems, kinds, gap: gaps.traffic ?? silenceAt(listed), open: !shown.nodes.length || Boolean(state.search) });
   }
 
   function drawPanel() {
@@ -208,8 +233,8 @@ export async function show(page) {
     const edge = shown.edges.find((one) => one.id === state.selected);
     const close = h("button", { class: "quiet close", type: "button", "aria-label": "Close the details", onclick: dismiss }, icon("close"));
     let details;
-    if (pair) details = pairPanel(pair, samples.get(state.selected) ?? []);
-    else if (node) details = nodePanel(node, traffic.Pairs, node.status, { select, focus, focused: state.focus === node.id, gap: gaps.traffic });
+    if (pair) details = pairPanel(pair, gapOfPair(pair), samples.get(state.selected) ?? []);
+    else if (node) details = nodePanel(node, traffic.Pairs, { select, focus, focused: state.focus === node.id, gap: gaps.traffic, gapOf: gapOfPair });
     else if (edge) details = edgePanel(edge, select);
     panel.hidden = !details;
     patch(panel, details && [close, details]);
@@ -240,10 +265,8 @@ export async function show(page) {
     }),
     page.follow("/v1/internal/ui/services", (rows, gap) => {
       gaps.services = gap;
-      services = new Map(rows.filter((row) => row.Kind !== "connect-proxy" && row.Name !== SERVERS).map((row) => [row.Name, row.ChecksCritical || row.Unreachable ? "critical" : row.ChecksWarning ? "warning" : row.InstanceCount ? "passing" : "none"]));
+      catalog = rows;
       draw();
     }),
   ]);
 }
-
-const worst = (found) => ["critical", "warning", "passing"].find((one) => found.includes(one)) ?? "none";

@@ -2,8 +2,8 @@
 import { path } from "../api.js";
 import { NOT_ALIVE, followLiveness, livenessBadge } from "../cluster/liveness.js";
 import { fill, h, patch } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
-import { asKnown, badge, health, tag, worst } from "../parts/badge.js";
+import { NOT_LOADED, gapOfRow } from "../gaps.js";
+import { badge, health, tag, worst } from "../parts/badge.js";
 import { auditButton } from "../history/audit.js";
 import { checkList, metadata, sidecarBadge, sidecarOf } from "../parts/checks.js";
 import { kindLabel, serviceLink } from "../parts/kinds.js";
@@ -25,8 +25,8 @@ export async function show(page) {
     columns: [
       { title: "Instance", cell: (row) => [row.ID, kindLabel(row.Kind)], sort: (row) => row.ID },
       { title: "Service", cell: (row) => row.Service, sort: (row) => row.Service, wide: true },
-      { title: "Health", cell: (row) => (NOT_ALIVE[stateInOutage] ? livenessBadge("unknown") : health(asKnown(row.status, row.isStale))), sort: (row) => row.status },
-      { title: "Port", cell: (row) => row.Ports?.map((one) => `${one.Name} ${one.Port}`).join(", ") ?? (row.Port || "–"), sort: (row) => row.Port, end: true, wide: true },
+      { title: "Health", cell: (row) => (NOT_ALIVE[stateInOutage] ? livenessBadge("unknown") : health(row.gap, row.status)), sort: (row) => row.status },
+      { title: "Port", cell: (row) => row.Ports?.map((one) => `${one.Name} ${one.Port}`).join(", ") ?? (row.Port || "–"), sort: (row) => row.Port, wide: true },
       { title: "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },
       { title: "Tags", cell: (row) => (row.Tags ?? []).map(tag), wide: true },
     ],
@@ -49,8 +49,8 @@ export async function show(page) {
       overview,
       h("div", { class: "cards" }, [
         h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, Address)), ID && [h("dt", {}, "ID"), h("dd", {}, h("code", {}, ID))], metadata(Meta)),
-        stateInOutage && h("p", {}, livenessBadge(stateInOutage) ?? health("passing", "Alive")),
-        nodeChecks.length ? checkList(nodeChecks) : !stateInOutage && none(gaps.checks, "This node has no node-level checks."),
+        stateInOutage && h("p", {}, livenessBadge(stateInOutage) ?? health(null, "passing", "Alive")),
+        nodeChecks.length ? checkList(nodeChecks, gapOfRow(gaps.checks)) : !stateInOutage && none(gaps.checks, "This node has no node-level checks."),
       ]),
     );
     const proxyOf = (id) => services.Services.find((one) => one.Proxy?.DestinationServiceID === id);
@@ -58,10 +58,11 @@ export async function show(page) {
       services.Services.filter((row) => row.Kind !== "connect-proxy").map((row) => ({
         ...row,
         status: worst([...nodeChecks, ...checks.filter((check) => check.ServiceID === row.ID || proxyOf(row.ID)?.ID === check.ServiceID)]),
-        isStale: Boolean(gaps.checks?.isFailure),
+        gap: gapOfRow(gaps.checks),
         sidecar: sidecarOf(traffic, gaps.traffic, { node, id: row.ID, checks: nodeChecks }),
       })),
       gaps.services,
+      gaps.checks,
     );
   }
 
@@ -87,17 +88,17 @@ export async function show(page) {
       traffic = data;
       draw();
     }),
-    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes?.find((one) => one.Node === node)), { block: false, everyS: 10, optional: true }),
+    page.follow("/v1/mesh/external", (nodes, gap) => showCheckers(externalChecks, nodes?.find((one) => one.Node === node), gapOfRow(gap)), { block: false, everyS: 10, optional: true }),
   ]);
 }
 
 /** Show which agents check an external node. `found` is its row in `/v1/mesh/external`. */
-function showCheckers(element, found) {
+function showCheckers(element, found, gap) {
   element.hidden = !found?.Checks.length;
   const row = (check) =>
     h(
       "li", {},
-      h("span", {}, check.Status ? health(check.Status) : badge("No result yet", "note"), " ", h("bdi", {}, check.Name || check.CheckID)),
+      h("span", {}, check.Status ? health(gap, check.Status) : badge("No result yet", "note"), " ", h("bdi", {}, check.Name || check.CheckID)),
       check.CheckedBy ? h("a", { href: path`/ui/nodes/${check.CheckedBy}`, dir: "auto" }, check.CheckedBy) : badge("No agent", "warn"),
       check.Why && h("p", { class: "why" }, check.Why),
     );

@@ -2,12 +2,20 @@
 import { path } from "../api.js";
 import { NOT_ALIVE, followLiveness } from "../cluster/liveness.js";
 import { h } from "../dom.js";
-import { asKnown, badge, health, tags } from "../parts/badge.js";
+import { worstGap } from "../gaps.js";
+import { badge, health, tags, worst, worstStatus } from "../parts/badge.js";
 import { plural } from "../parts/format.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-const RANK = { critical: 0, none: 1, warning: 2, unconfirmed: 3, passing: 4 };
+const RANK = { critical: 0, none: 1, warning: 2, maintenance: 3, passing: 4 };
+
+/** Return the status and the label of a node with these checks that are not passing. */
+function describeChecks(checks) {
+  const statuses = checks.map((check) => worst([check]));
+  const failing = statuses.filter((status) => status !== "maintenance").length;
+  return [worstStatus([...statuses, "passing"]), failing ? `${plural(failing, "check")} not passing` : undefined];
+}
 
 export async function show(page) {
   page.title("Nodes");
@@ -20,7 +28,7 @@ export async function show(page) {
     label: "Nodes",
     columns: [
       { title: "Node", cell: (row) => [row.Node, row.leader && [" ", badge("Leader", "note")]], sort: (row) => row.Node },
-      { title: "Health", cell: (row) => health(row.status, row.statusText), sort: (row) => RANK[row.status] },
+      { title: "Health", cell: (row) => health(row.gap, row.status, row.statusText), sort: (row) => RANK[row.status] },
       { title: "Address", cell: (row) => h("code", {}, row.Address), sort: (row) => row.Address, wide: true },
       { title: "Role", cell: (row) => (row.server ? badge("Server") : ""), sort: (row) => (row.server ? 0 : 1), wide: true },
       { title: "Metadata", cell: (row) => tags(Object.entries(row.Meta ?? {}).filter(([, value]) => value).map(([name, value]) => `${name}: ${value}`), 5), wide: true },
@@ -38,16 +46,16 @@ export async function show(page) {
     if (!nodes || !failingChecks || !agents) return;
     const checks = Map.groupBy(failingChecks, (check) => check.Node);
     // Without a leader, the agent probes the nodes itself.
-    const gap = [gaps.checks, gaps.agents].find((one) => one?.isHidden || one?.isFailure);
+    const gap = worstGap(...[gaps.checks, gaps.agents].map((one) => (one?.isStale ? null : one)));
     list.update(
       nodes.map((node) => {
         const agent = agents.get(node.Node);
         const found = (checks.get(node.Node) ?? []).filter((check) => !agent || check.CheckID !== "serfHealth");
-        const worst = ["critical", "warning"].find((one) => found.some((check) => check.Status === one)) ?? "passing";
-        const [status, statusText] = NOT_ALIVE[agent?.State ?? withoutAgent] ?? [asKnown(worst, gap), found.length ? `${plural(found.length, "check")} not passing` : undefined];
-        return { ...node, status, statusText, server: agent?.Server, leader: agent?.Leader };
+        const [status, statusText] = NOT_ALIVE[agent?.State ?? withoutAgent] ?? describeChecks(found);
+        return { ...node, gap, status, statusText, server: agent?.Server, leader: agent?.Leader };
       }),
       gaps.nodes,
+      gap,
     );
   }
 

@@ -1,8 +1,7 @@
 // One service: its instances and checks, its last hour, its callers, upstreams and intentions, and a live tap.
 import { path } from "../api.js";
-import { go } from "../app.js";
 import { fill, h, patch } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
+import { NOT_LOADED, gapOfRow, worstGap } from "../gaps.js";
 import { ANY, notEnforced } from "../intentions/rows.js";
 import { conditionsOf, sourceName } from "../intentions/rule.js";
 import { allowButton } from "../mesh/allow.js";
@@ -11,7 +10,8 @@ import { chainPicture } from "../mesh/chain.js";
 import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, formatErrorRate, formatLoad, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { timeline } from "../history/list.js";
 import { shownName } from "../parts/accounts.js";
-import { badge, health, worst } from "../parts/badge.js";
+import { badge, health, worst, worstStatus } from "../parts/badge.js";
+import { figure } from "../parts/figure.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
 import { auditButton } from "../history/audit.js";
 import { icon } from "../parts/icon.js";
@@ -33,6 +33,7 @@ export async function show(page) {
   let traffic = null;
   let rowsGap = NOT_LOADED;
   let trafficGap = NOT_LOADED;
+  let silence = null;
   let incoming; // from the history, which includes hidden callers
   let matching = { rows: null, gap: NOT_LOADED };
   let kinds = new Map();
@@ -68,13 +69,13 @@ export async function show(page) {
 
   function draw() {
     const kind = kinds.get(service);
-    if (isGateway(kind)) return go(serviceLink(service, kind), { replace: true });
+    if (isGateway(kind)) return page.go(serviceLink(service, kind), { replace: true });
     if (rows) drawHealth(kind);
     else patch(summary, h("span", { class: "faint" }, "Loading instances…"));
     drawFindings();
     drawCalls();
     patch(rules, intentions(service, matching, auditedServices(traffic)));
-    leaving.update(traffic);
+    leaving.update(traffic, trafficGap);
     showEgress(egress, service, traffic?.Sidecars ?? []);
   }
 
@@ -84,7 +85,7 @@ export async function show(page) {
     const received = (trafficGap && incoming) || total(traffic?.Pairs.filter((pair) => pair.Destination === service) ?? []);
     const calls = callsFail ? "critical" : errorStatus(received);
     const isUnknown = (trafficGap?.isHidden || trafficGap?.isFailure) && !incoming;
-    const callHealth = calls ? health(calls, ERROR_LABELS[calls]) : isUnknown && health("none", trafficGap.isHidden ? "Calls hidden" : "Calls unknown");
+    const callHealth = calls ? health(incoming ? null : trafficGap, calls, ERROR_LABELS[calls]) : isUnknown && health(trafficGap, "none", trafficGap.isHidden ? "Calls hidden" : "Calls unknown");
     patch(summary, kindLabel(kind), " ", callHealth && [callHealth, " "], (rows.length > 0 || !kind) && instanceHealth(rows, rowsGap), " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
     instances.element.hidden = kind === EXTERNAL && !rows.length;
   }
@@ -97,9 +98,11 @@ export async function show(page) {
   }
 
   function drawCalls() {
-    const gap = trafficGap ?? silenceOf(traffic, nodes());
+    const gap = worstGap(trafficGap, silence);
+    const gapOf = (pair) => worstGap(gapOfRow(trafficGap), silenceOf(traffic, pair.Destination === service ? nodes() : nodesOf(pair.Destination)));
+    const nodesOf = (name) => traffic.Sidecars.filter((one) => one.Service === name).map((one) => one.Node);
     const pairList = (pairs, name, emptyText) => [
-      pairs.length > 0 && h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))),
+      pairs.length > 0 && h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, gapOf(pair), pair[name], kinds.get(pair[name])))),
       (!pairs.length || gap) && none(gap, emptyText),
     ];
     const all = traffic?.Pairs ?? [];
@@ -108,7 +111,7 @@ export async function show(page) {
     patch(
       callers,
       h("h2", {}, "Called by"),
-      trafficGap?.isHidden && incoming && h("p", {}, h("b", {}, "All callers: "), describeIncoming(incoming)),
+      trafficGap?.isHidden && incoming && h("p", {}, h("b", {}, "All callers: "), figure(silence, incoming.calls + incoming.refusals, () => describeIncoming(incoming))),
       pairList(inbound, "Source", unreported ? NOT_REPORTED : "No recent incoming calls."),
       unreported && inbound.length > 0 && h("p", { class: "after faint" }, COUNTED_BY_CALLERS),
     );
@@ -123,22 +126,22 @@ export async function show(page) {
   }, page.signal);
   await Promise.all([
     canary.follow(),
-    instances.follow((latest) => (({ rows, rowsGap, traffic, trafficGap } = latest), draw())),
+    instances.follow((latest) => (({ rows, rowsGap, traffic, trafficGap, silence } = latest), draw())),
     followKinds(page, (latest) => ((kinds = latest), draw())),
     charts.follow(),
     breakdown.follow(),
     isMeshName && page.follow(path`/v1/connect/intentions/match?by=destination&name=${service}`, (data, gap) => ((matching = { rows: data?.[service], gap }), draw()), { optional: true }),
-    isMeshName && page.follow(path`/v1/mesh/outside/${service}`, (paths) => showIngress(ingress, paths ?? []), { block: false, everyS: 30, optional: true }),
+    isMeshName && page.follow(path`/v1/mesh/outside/${service}`, (paths, gap) => showIngress(ingress, paths ?? [], gap), { block: false, everyS: 30, optional: true }),
     isMeshName && page.follow(path`/v1/discovery-chain/${service}`, (data, gap) => patch(chain, routes(data?.Chain, gap)), { optional: true }),
   ]);
 }
 
 function instanceHealth(rows, gap) {
-  if (!rows.length) return health("none", gap ? "No visible instances" : undefined);
-  const state = worst(rows.flatMap((row) => row.Checks));
-  if (state === "passing" && rows.some((row) => row.gap)) return health("unconfirmed");
-  const healthy = rows.filter((row) => worst(row.Checks) === "passing").length;
-  return health(state, `${healthy} of ${plural(rows.length, gap?.isHidden ? "visible instance" : "instance")} healthy`);
+  if (!rows.length) return health(gap, "none", gap ? "No visible instances" : undefined);
+  const statuses = rows.map((row) => worst(row.Checks));
+  const [healthy, inMaintenance] = ["passing", "maintenance"].map((status) => statuses.filter((one) => one === status).length);
+  const text = `${healthy} of ${plural(rows.length, gap?.isHidden ? "visible instance" : "instance")} healthy${inMaintenance ? `, ${inMaintenance} in maintenance` : ""}`;
+  return health(worstGap(...new Set(rows.map((row) => row.gap))), worstStatus(statuses), text);
 }
 
 function describeIncoming(figures) {
@@ -146,16 +149,17 @@ function describeIncoming(figures) {
   return [formatLoad(figures), calls > 0 && measured && `${formatErrorRate(figures)} errors`, refusals > 0 && `${rate(refusals)} rejected attempts/s`].filter(Boolean).join(", ");
 }
 
-function callRow(pair, name, kind) {
+function callRow(pair, gap, name, kind) {
   const figures = total([pair]);
+  const parts = [formatLoad(figures), figures.refusals > 0 && `${rate(figures.refusals)} rejected attempts/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`];
   const numbers = figures.blocked
     ? badge("Rejected", "bad")
-    : [formatLoad(figures), figures.refusals > 0 && `${rate(figures.refusals)} rejected attempts/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
+    : figure(gap, figures.calls + figures.connections + figures.refusals, () => parts.filter(Boolean).join(", "));
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
   return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRejected(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }
 
-function showIngress(element, paths) {
+function showIngress(element, paths, gap) {
   element.hidden = !paths.length;
   const row = (route) => {
     const port = route.Port === { http: 80, https: 443 }[route.Protocol] ? "" : `:${route.Port}`;
@@ -163,12 +167,12 @@ function showIngress(element, paths) {
     return h(
       "li", {},
       h("code", { dir: "auto" }, `${route.Protocol}://${route.Host || "*"}${port}${route.Path}`),
-      h("span", {}, reached ? badge("Reaches it", "good") : badge(limited ? "Limit reached" : "Does not reach it", limited ? "warn" : "bad")),
+      h("span", {}, reached ? health(gap, "passing", "Reaches it") : badge(limited ? "Limit reached" : "Does not reach it", limited ? "warn" : "bad")),
       h("p", { class: "why" }, route.Only && `Only with ${route.Only}. `, "Gateway ", h("a", { href: path`/ui/gateways/${route.Gateway}` }, route.Gateway), route.Listener && `, listener ${route.Listener}`, `, ${route.Route}`, route.ServicePort && `, to port ${route.ServicePort}`),
       !reached && h("p", { class: "why" }, `${route.Text}. ${route.Remedy}`),
     );
   };
-  patch(element, h("h2", {}, "Ingress routes"), h("ul", { class: "sides" }, paths.map(row)));
+  patch(element, h("h2", {}, "Ingress routes"), h("ul", { class: "sides" }, paths.map(row)), gap && none(gap));
 }
 
 function showEgress(element, service, sidecars) {
@@ -192,9 +196,10 @@ const routes = (chain, gap) => [
 
 const intentions = (service, { rows, gap }, audited) => [
   h("h2", {}, "Who may call it"),
-  rows?.length ? h("ul", { class: "sides" }, rows.map(ruleRow)) : none(gap, "No intention matches this service, so the cluster's default policy applies."),
+  rows?.length > 0 && h("ul", { class: "sides" }, rows.map(ruleRow)),
+  (gap || !rows?.length) && none(gap, "No intention matches this service, so the cluster's default policy applies."),
   audited.has(service) && h("p", { class: "after warn-text" }, notEnforced([service])),
-  h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ q: service })}` }, "Edit its intentions")),
+  h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ to: service })}` }, "Edit its intentions")),
 ];
 
 function ruleRow(row) {

@@ -1,50 +1,46 @@
 // The service list, with health, rate, errors and latency.
 import { h, patch } from "../dom.js";
-import { NOT_LOADED } from "../gaps.js";
+import { NOT_LOADED, worstGap } from "../gaps.js";
 import { ERROR_CLASSES, ERROR_LABELS, errorStatus, formatErrorRate, isOutage, rateCell, shortMs, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { shownName } from "../parts/accounts.js";
-import { asKnown, health, tags } from "../parts/badge.js";
+import { catalogStatus, failingInstances, health, tags, worstStatus } from "../parts/badge.js";
+import { figure } from "../parts/figure.js";
 import { count } from "../parts/format.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { onStatus } from "../status.js";
+import { onStatus, statusGap } from "../status.js";
 import { figuresTable } from "../traffic/breakdown.js";
-import { followTraffic, incomingTotals } from "../traffic/live.js";
+import { followTraffic, incomingTotals, silenceOf } from "../traffic/live.js";
 
-const RANK = { critical: 0, warning: 1, none: 2, unconfirmed: 3, passing: 4 };
+const RANK = { critical: 0, warning: 1, maintenance: 2, none: 3, passing: 4 };
 
 /** `row.CallStatus`: critical or warning if calls fail, regardless of the health checks. `row.Missing`: it is used, but not registered. */
-function status(row) {
-  if (row.ChecksCritical || row.Unreachable || row.CallStatus === "critical" || row.Missing) return "critical";
-  if (row.ChecksWarning || row.CallStatus) return "warning";
-  return row.InstanceCount ? asKnown("passing", row.CatalogGap ?? row.CallsGap) : "none";
-}
+const status = (row) => worstStatus([catalogStatus(row), row.CallStatus, row.Missing && "critical"]);
 
 function statusText(row) {
-  const failing = row.ChecksCritical + (row.Unreachable ?? 0);
-  if (failing) return `${count(failing)} of ${count(row.InstanceCount)} failing`;
+  const ofAll = (number, text) => `${count(number)} of ${count(row.InstanceCount)}${row.CatalogGap?.isHidden ? " visible" : ""} ${text}`;
+  if (failingInstances(row)) return ofAll(failingInstances(row), "failing");
   if (row.Missing) return "Not registered";
   if (row.CallStatus) return ERROR_LABELS[row.CallStatus];
-  if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
+  if (row.ChecksWarning) return ofAll(row.ChecksWarning, "with warnings");
+  if (row.InMaintenance) return ofAll(row.InMaintenance, "in maintenance");
   if (!row.InstanceCount && row.CatalogGap) return "No visible instances";
   return row.Kind === EXTERNAL && !row.InstanceCount ? "No health checks" : undefined;
 }
 
-const faint = (text = "–") => h("span", { class: "faint" }, text);
 const hasCalls = ({ Figures }) => Figures?.calls > 0 || Figures?.failureShare > 0;
 
-function withoutCalls({ Unreported, CallsGap, IsTotal }) {
-  if (Unreported) return "not reported";
-  if (!CallsGap || IsTotal) return "–";
-  return CallsGap.isHidden ? "hidden" : "unknown";
+function callsCell(row) {
+  if (hasCalls(row) || row.Figures?.connections) return rateCell(row.CallsGap, row.Figures);
+  return row.Unreported ? figure(null, 0, () => h("span", { class: "faint" }, "not reported")) : figure(row.CallsGap, undefined);
 }
 
 function errorCell(row) {
-  if (!hasCalls(row)) return faint();
-  if (!row.Figures.measured) return h("abbr", { class: "faint", title: "Errors are not measured for TCP" }, "TCP");
+  if (!hasCalls(row)) return figure(row.CallsGap, undefined);
   const style = ERROR_CLASSES[errorStatus(row.Figures)];
-  return h(style ? "b" : "span", { class: style }, formatErrorRate(row.Figures));
+  const text = row.Figures.measured ? h(style ? "b" : "span", { class: style }, formatErrorRate(row.Figures)) : h("abbr", { class: "faint", title: "Errors are not measured for TCP" }, "TCP");
+  return figure(row.CallsGap, row.Figures.failureShare, () => text);
 }
 
 export async function show(page) {
@@ -53,12 +49,12 @@ export async function show(page) {
     label: "Services",
     columns: [
       { title: "Service", cell: (row) => [shownName(row.Name), kindLabel(row.Kind)], sort: (row) => row.Name },
-      { title: "Health", cell: (row) => health(status(row), statusText(row)), sort: (row) => RANK[status(row)] },
-      { title: "Calls/s", cell: (row) => (hasCalls(row) || row.Figures?.connections ? rateCell(row.Figures) : faint(withoutCalls(row))), sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
+      { title: "Health", cell: (row) => health(row.HealthGap, status(row), statusText(row)), sort: (row) => RANK[status(row)] },
+      { title: "Calls/s", cell: callsCell, sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
       { title: "Errors", cell: errorCell, sort: (row) => -(row.Figures?.failureShare ?? 0), end: true, wide: true, short: true },
-      { title: "p99", cell: (row) => (row.Figures?.p99 ? shortMs(row.Figures.p99) : faint()), sort: (row) => -(row.Figures?.p99 ?? 0), end: true, wide: true, short: true },
-      { title: "Instances", cell: (row) => (row.InstanceCount || !row.CatalogGap ? count(row.InstanceCount) : faint()), sort: (row) => row.InstanceCount, end: true, wide: true },
-      { title: "Nodes", cell: (row) => (row.Nodes.length || !row.CatalogGap ? count(row.Nodes.length) : faint()), sort: (row) => row.Nodes.length, end: true, wide: true },
+      { title: "p99", cell: (row) => figure(row.CallsGap, row.Figures?.p99 || undefined, shortMs), sort: (row) => -(row.Figures?.p99 ?? 0), end: true, wide: true, short: true },
+      { title: "Instances", cell: (row) => figure(row.CatalogGap, row.InstanceCount), sort: (row) => row.InstanceCount, end: true, wide: true },
+      { title: "Nodes", cell: (row) => figure(row.CatalogGap, row.Nodes.length), sort: (row) => row.Nodes.length, end: true, wide: true },
       { title: "Tags", cell: (row) => tags(row.Tags, 6), wide: true },
     ],
     key: (row) => row.Name,
@@ -73,7 +69,10 @@ export async function show(page) {
   page.root.append(services.element, trafficNote, kubernetes.element);
   let catalogRows = null;
   let catalogGap = null;
+  let traffic = null;
   let trafficGap = NOT_LOADED;
+  let kindsGap = NOT_LOADED;
+  let healthGap = NOT_LOADED;
   let failing = new Set();
   let missing = new Set();
   let kinds = new Map();
@@ -83,34 +82,37 @@ export async function show(page) {
   const figuresOf = (name) => incoming.totals.get(name) ?? figures.get(name);
   const describe = (row) => ({
     ...row,
-    Kind: kinds.get(row.Name) ?? row.Kind,
+    Kind: kinds.get(row.Name) || row.Kind,
     Figures: figuresOf(row.Name),
     Unreported: unreported.has(row.Name),
-    CallStatus: failing.has(row.Name) ? "critical" : errorStatus(figuresOf(row.Name)),
+    CallStatus: failing.has(row.Name) && catalogStatus(row) !== "maintenance" ? "critical" : errorStatus(figuresOf(row.Name)),
     Missing: missing.has(row.Name),
     CatalogGap: catalogGap,
-    CallsGap: trafficGap,
-    IsTotal: incoming.totals.has(row.Name),
+    CallsGap: worstGap(incoming.totals.has(row.Name) ? null : trafficGap, silenceOf(traffic, row.Nodes)),
+    HealthGap: healthGap,
   });
   const draw = () => {
     if (!catalogRows) return;
-    // Gateways that are not running, and external services that are only a destination, are not in the catalog.
+    // Gateways that are not running, and external services that are only a destination, are not in the catalog. Nor are the services on hidden nodes.
     const registered = new Set(catalogRows.map((row) => row.Name));
     const declared = [...kinds.keys()].filter((name) => !registered.has(name)).map((Name) => ({ Name, InstanceCount: 0, Nodes: [], Tags: [] }));
-    incoming.watch(trafficGap?.isHidden ? [...registered] : []);
-    services.update([...catalogRows, ...declared].map(describe), catalogGap);
+    const rows = [...catalogRows, ...declared];
+    healthGap = worstGap(catalogGap, trafficGap, statusGap());
+    incoming.watch(trafficGap?.isHidden ? rows.map((row) => row.Name) : []);
+    services.update(rows.map(describe), worstGap(catalogGap, kindsGap), healthGap);
   };
-  followKinds(page, (latest) => ((kinds = latest), draw()));
+  followKinds(page, (...latest) => (([kinds, kindsGap] = latest), draw()));
   onStatus(({ Troubles }) => {
     failing = new Set(Troubles.filter(isOutage).map(({ Service }) => Service));
     missing = new Set(Troubles.filter(({ Cause }) => Cause === "not-registered").map(({ Service }) => Service));
     draw();
   }, page.signal);
-  const onTraffic = (traffic, gap) => {
+  const onTraffic = (latest, gap) => {
+    traffic = latest;
     trafficGap = gap;
     patch(trafficNote, gap?.text).hidden = Boolean(traffic);
     [figures, unreported] = [totalsByService(traffic), unreportedServices(traffic)];
-    kubernetes.update(traffic?.KubernetesServices ?? []);
+    kubernetes.update(traffic?.KubernetesServices ?? [], gap);
     draw();
   };
   followTraffic(page, onTraffic, { block: false, everyS: 4 });

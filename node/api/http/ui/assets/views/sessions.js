@@ -6,6 +6,7 @@ import { NOT_LOADED } from "../gaps.js";
 import { keyLink } from "../keys/names.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
+import { figure } from "../parts/figure.js";
 import { form } from "../parts/form.js";
 import { count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -21,6 +22,11 @@ const checksOf = (row) => [...(row.NodeChecks ?? []), ...(row.ServiceChecks ?? [
 async function locksOf({ ID }) {
   const { data, gap } = await read(LOCKS);
   return { keys: data.filter((row) => row.Session === ID).map((row) => row.Key), gap };
+}
+
+function describeKeys(keys) {
+  if (!keys.length) return h("span", { class: "faint" }, "nothing");
+  return h("span", { dir: "auto" }, keys.length > 1 ? plural(keys.length, "key") : keys[0]);
 }
 
 function describeLocks({ keys, gap }) {
@@ -46,7 +52,7 @@ export async function show(page) {
     label: "Sessions",
     columns: [
       { title: "Session", cell: (row) => [row.Name && h("span", { dir: "auto" }, row.Name), h("code", { class: row.Name ? "under-name" : null }, row.ID)], sort: (row) => row.Name || row.ID },
-      { title: "Holds", cell: (row) => (row.keys.length ? h("span", { dir: "auto" }, row.keys.length > 1 ? plural(row.keys.length, "key") : row.keys[0]) : h("span", { class: "faint" }, row.gap ? "unknown" : "nothing")), sort: (row) => -row.keys.length },
+      { title: "Holds", cell: (row) => figure(row.gap, row.keys.length, () => describeKeys(row.keys)), sort: (row) => -row.keys.length },
       { title: "Node", cell: (row) => row.Node, sort: (row) => row.Node, wide: true },
       { title: "TTL", cell: (row) => row.TTL || h("span", { class: "faint" }, "none"), wide: true },
       { title: "Keys when it ends", cell: (row) => (row.Behavior === "delete" ? badge("Deleted", "warn") : "Released"), sort: (row) => row.Behavior, wide: true },
@@ -82,6 +88,7 @@ export async function show(page) {
     const effect = h("p", {}, describeEnd(row, named));
     return dialog("End this session?", (close) => [
       effect,
+      h("p", {}, "This cannot be undone."),
       form({
         fields: [],
         action: "End session",
@@ -95,7 +102,8 @@ export async function show(page) {
           if (JSON.stringify(named) !== JSON.stringify(before)) throw new Error("Its locks have changed meanwhile. Check them, and confirm again.");
           await send("PUT", path`/v1/session/destroy/${row.ID}`);
           toast(`Session ${row.Name || row.ID} ended`);
-          document.querySelectorAll("dialog").forEach((one) => one.close());
+          close();
+          if (opened?.id === row.ID) opened.inside.closest("dialog").close();
         },
       }),
     ]);
@@ -104,7 +112,7 @@ export async function show(page) {
   function draw() {
     if (!sessions) return;
     const rows = sessions.map((row) => ({ ...row, keys: held.get(row.ID) ?? [], gap: locksGap }));
-    list.update(rows, sessionsGap);
+    list.update(rows, sessionsGap, locksGap);
     if (opened) patch(opened.inside, details(rows.find((one) => one.ID === opened.id)));
   }
 

@@ -24,7 +24,7 @@ const CERTIFICATE = [
 ];
 
 const LISTENER = [
-  text("Name", "Listener name"),
+  text("Name", "Listener name", { required: true }),
   number("Port", "Port", { required: true }),
   select("Protocol", "Protocol", [["http", "HTTP"], ["http2", "HTTP/2"], ["grpc", "gRPC"], ["tcp", "TCP"]], { size: "narrow" }),
   newRow(),

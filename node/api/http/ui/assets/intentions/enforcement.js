@@ -1,0 +1,54 @@
+// Tells the user whether the proxies enforce a change that may narrow access, as the commands do.
+import { get, token } from "../api.js";
+import { plural } from "../parts/format.js";
+import { toast } from "../parts/toast.js";
+import { ANY } from "./rows.js";
+
+const WAIT = "5s";
+const HOSTS_MAX = 5;
+const GATEWAYS = [["subject", "gateways"]];
+const ofService = (name) => [["subject", "intentions"], ["service", name]];
+
+/** Return whose proxies apply an intention, as parameters of /v1/connect/enforcement. Each side may be `SERVICE:INSTANCE`. */
+export function scopeOfIntention(source, destination) {
+  const instances = [source, destination].filter((side) => side.includes(":") && !side.startsWith("peer:"));
+  return [...ofService(destination), ...instances.map((side) => ["instance", side])];
+}
+
+/** Return the same for an object of a kind; nothing if that kind does not decide about access. */
+export function scopeOfKind(kind, name = ANY) {
+  if (["api-gateway", "ingress-gateway", "http-route", "tcp-route"].includes(kind)) return GATEWAYS;
+  if (["intention", "service-intentions", "service-defaults", "terminating-gateway"].includes(kind)) return ofService(name);
+  if (kind === "jwt-provider") return [...GATEWAYS, ...ofService(ANY)];
+  return ["proxy-defaults", "exported-services", "mesh"].includes(kind) ? ofService(ANY) : [];
+}
+
+/** Wait for the proxies in `scope` after a write, and show the result, also on another view. `what`: the change. */
+export async function confirmEnforcement(what, scope) {
+  if (!scope.length) return;
+  const writer = token.get();
+  const stopWaiting = toast(`${what}: waiting for the proxies…`, "note");
+  const query = new URLSearchParams([...scope, ["wait", WAIT]]);
+  const result = await get(`/v1/connect/enforcement?${query}`, { quiet: true, signal: null }).then(describe, (error) => [`cannot confirm that the proxies have applied it: ${error.message}`, "warn"]);
+  stopWaiting();
+  if (result && token.get() === writer) toast(`${what}: ${result[0]}`, result[1]);
+}
+
+/** Return a report's text and tone; null if no proxy is affected. */
+function describe({ Verdict, Enforced, Problems }) {
+  if (Verdict === "no-proxies") return null;
+  if (Verdict === "enforced") return [`enforced on ${proxies(Enforced)}`, "good"];
+  const details = [...Problems.map(describeProblem), Enforced > 0 && `Confirmed by ${proxies(Enforced, "other ")}`].filter(Boolean).join(". ");
+  if (Verdict === "not-enforced") return [`stored, but not enforced everywhere. ${details}.`, "bad"];
+  const isLenient = Problems.some(({ State }) => State === "lenient");
+  return [`${isLenient ? "applied, but denied calls still pass" : "cannot confirm that it is enforced"}. ${details}.`, "warn"];
+}
+
+const proxies = (number, adjective = "") => plural(number, `${adjective}proxy`, `${adjective}proxies`);
+
+function describeProblem({ Message, Datacenter, Count, Proxies }) {
+  const named = Proxies.slice(0, HOSTS_MAX).map(({ Node, ID }) => `${Node} (${ID})`);
+  const others = Count > named.length && proxies(Count - named.length, named.length ? "more " : "hidden ");
+  const where = [[...named, others].filter(Boolean).join(", "), Datacenter && `datacenter ${Datacenter}`].filter(Boolean).join(" in ");
+  return where ? `${where}: ${Message}` : Message;
+}
