@@ -36,7 +36,7 @@ def command(table: TableReader, key: str, default: object = ()) -> tuple[str, ..
     return tuple(shlex.split(line))
 
 
-def files(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]:
+def paths(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]:
     """A list of paths."""
     return tuple(str(table.directory / path) for path in texts(table, key))
 
@@ -121,7 +121,7 @@ class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
 class MeshFiles(msgspec.Struct, frozen=True):
     """``[mesh]``: the mesh configuration to apply."""
 
-    files: Annotated[tuple[str, ...], Setting(read=files)] = ()
+    files: Annotated[tuple[str, ...], Setting(read=paths)] = ()
     """Files or directories for ``lictor apply``."""
 
 

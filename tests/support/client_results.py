@@ -11,6 +11,7 @@ import inspect
 import re
 import subprocess
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -95,18 +96,23 @@ def calls() -> Iterator[Call]:
 def _calls_of(api: _Recorder, owner: object, prefix: str, type_argument: str) -> Iterator[Call]:
     for name, member in vars(type(owner)).items():
         if isinstance(member, property):  # a kind of ACL object
-            argument = inspect.signature(member.fget).return_annotation.partition("[")[2][:-1]
+            argument = _signature(member.fget).return_annotation.partition("[")[2][:-1]
             yield from _calls_of(api, getattr(owner, name), f"{prefix}.{name}", argument)
         elif not name.startswith("_"):
             result = _call_with_examples(getattr(owner, name))
             if isinstance(result, subject.Read):
                 result.send()
-            annotation = re.sub(r"\bT\b", type_argument, inspect.signature(member).return_annotation)
+            annotation = re.sub(r"\bT\b", type_argument, _signature(member).return_annotation)
             yield Call(f"{prefix}.{name}", annotation, api.last.method, api.last.path)
 
 
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    """Return a signature whose annotations are texts."""
+    return inspect.signature(function, annotation_format=Format.STRING)
+
+
 def _call_with_examples(method: Callable[..., object]) -> object:
-    parameters = inspect.signature(method).parameters.values()
+    parameters = _signature(method).parameters.values()
     required = [item for item in parameters if item.default is item.empty]
     return method(
         **{item.name: {"str": "x", "str | None": "x", "bytes": b""}.get(item.annotation, ()) for item in required}
