@@ -1,7 +1,5 @@
 """The benchmarks whose figures are published, and their parameters."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -11,8 +11,6 @@ A command that has completed is not repeated until Lictor's source changes, so a
 the Python of Lictor's packages, unless it is /opt/lictor/bin/python3.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -14,8 +14,6 @@ could not be measured.
 Only the group ``instructions`` is reliable on a busy machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import subprocess

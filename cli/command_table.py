@@ -1,7 +1,5 @@
 """The top-level commands, in the order of ``lictor -help``, and the module that declares each."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

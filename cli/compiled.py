@@ -1,7 +1,5 @@
 """Detects whether the data plane is compiled, and whether compiled modules are older than their sources."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from importlib.machinery import EXTENSION_SUFFIXES

@@ -1,7 +1,5 @@
 """The errors that commands raise and catch, and their exit codes."""
 
-from __future__ import annotations
-
 from node.api.client.errors import AgentDown, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from raftstate.user_errors import UsageError, UserFacingError
 

@@ -4,8 +4,6 @@ clients expect.
 Messages include what to do next. The codes are part of the RPC protocol: never reuse one.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from proxy.net.os_errors import reason_of as reason_of

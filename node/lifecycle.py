@@ -1,7 +1,5 @@
 """What the subjects of a server or an agent start, run and stop."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Lictor's version, and the versions of Consul and Envoy that it is compatible with."""
 
-from __future__ import annotations
-
 import re
 
 LICTOR_VERSION = "0.15.0"

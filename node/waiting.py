@@ -1,7 +1,5 @@
 """Blocking waits, for commands and threads. On an event loop, use `node.tasks`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 python packaging/cli_texts.py FOLDER      # FOLDER gets man1/*.1, lictor.bash, _lictor (zsh) and lictor.fish
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

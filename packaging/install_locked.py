@@ -7,8 +7,6 @@ our range. The other pins hold, unless that wheel conflicts with one: then all b
 without any wheel is built from source.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import re

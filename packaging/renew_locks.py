@@ -1,7 +1,5 @@
 """The steps of ``packaging/lock``, which installs their tools."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Proxy errors. Each message states what happened and, if the user can act on it, what to do."""
 
-from __future__ import annotations
-
 
 class ProxyError(Exception):
     """Base class of all errors that the ``proxy`` package raises deliberately."""

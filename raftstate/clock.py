@@ -1,7 +1,5 @@
 """Clocks: a monotonic one for leases, votes and deadlines, and the wall clock."""
 
-from __future__ import annotations
-
 import datetime
 import time
 

@@ -1,7 +1,5 @@
 """Errors of the replicated state. All derive from `RaftError`, and each message says what to do next."""
 
-from __future__ import annotations
-
 
 class RaftError(Exception):
     """Base class of every error that `raftstate` raises."""

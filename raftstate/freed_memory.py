@@ -1,7 +1,5 @@
 """Returns freed memory to the kernel. glibc retains it after many small blocks have been freed."""
 
-from __future__ import annotations
-
 import ctypes
 
 

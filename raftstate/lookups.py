@@ -7,8 +7,6 @@ One lost packet costs the resolver seconds, so a later caller asks once more, an
 Never pass a hostname to an event loop or to aiohttp's default resolver. Call `resolve` or `connect_in_turn` instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -3,8 +3,6 @@
 A server's Raft, API, RPC and DNS share one loop, so blocking it delays all of them.
 """
 
-from __future__ import annotations
-
 
 class LoopLoad:
     """A plain counter, so that it costs almost nothing per request."""

@@ -10,8 +10,6 @@ Names and units follow Prometheus conventions: counters end in ``_total``, timin
 ``GET /v1/agent/metrics`` returns all metrics.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_left

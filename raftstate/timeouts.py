@@ -1,7 +1,5 @@
 """Timeouts that share a timer. A timer of its own would take a fifth of a short call's CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The errors that end a command or a proxy process with a message instead of a traceback."""
 
-from __future__ import annotations
-
 
 class UserFacingError(Exception):
     """Its message is complete: it says what failed, and what to do next."""

@@ -1,7 +1,5 @@
 """Check an edit: run ruff, the tests that are closest to the changed files, and mypy."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

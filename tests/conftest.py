@@ -1,7 +1,5 @@
 """Fixtures and hooks shared by all test layers."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

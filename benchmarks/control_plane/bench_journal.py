@@ -6,8 +6,6 @@ For batches of 1, 16, 64 and 512 entries of 256 bytes, with one sync per batch, 
 and the time per batch. The baseline appends the same bytes to a plain file with fdatasync.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -7,8 +7,6 @@ is one. Each write changes what is stored. ``CONSUL_PROGRAM`` names Consul, unle
 in the rows that its release 1.7 supports.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import resource

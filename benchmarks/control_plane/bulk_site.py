@@ -1,7 +1,5 @@
 """The sites of `benchmarks.control_plane.bulk`: one ``-dev`` agent with ACLs, and the files for its commands."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

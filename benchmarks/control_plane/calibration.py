@@ -5,8 +5,6 @@
 Each copy is a cluster of `benchmarks.control_plane.everyday`, with one client that sends its mix of requests.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

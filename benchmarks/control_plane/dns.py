@@ -3,8 +3,6 @@
 python -m benchmarks.control_plane.dns [--seconds 5] [--services 200] [--instances 10]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -15,8 +15,6 @@ Each write changes a value, and the run fails unless Lictor's history records th
 Batches keep reads on one core. Limiting a batch to six requests gave 17% more reads, but cost writes 30% more CPU.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

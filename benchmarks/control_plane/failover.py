@@ -5,8 +5,6 @@
 Each follower gets a closed loop of durable writes. A one-way partition drops only what the leader would receive.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -5,8 +5,6 @@
 A stall holds the leader's event loop, as a blocked write to a log does. It is too short to cause an election.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

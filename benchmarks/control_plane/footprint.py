@@ -8,8 +8,6 @@ while one is saturated. Commands and starts have their own, short rounds, so tha
 ``--limit 0`` omits them, and ``--rounds 0`` omits the rest.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import http.client

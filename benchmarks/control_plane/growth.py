@@ -8,8 +8,6 @@ times is linear. Anything more makes this command exit with 1. CPU time is that 
 clients; cluster times are wall-clock times.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

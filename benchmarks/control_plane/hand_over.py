@@ -6,8 +6,6 @@ Each surviving server gets a closed loop of durable writes. The gap is the longe
 around the stop. An equally long period without a stop is measured as a baseline for the machine's own stalls.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import statistics

@@ -10,8 +10,6 @@ The agent's memory is measured before it has a sidecar. The first certificate ad
 expression 3 MiB, and the first Envoy 17 MiB.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gzip

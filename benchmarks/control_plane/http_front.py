@@ -5,8 +5,6 @@
 Prints the best of a few batches, in µs of thread CPU time. `status` has a trivial handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

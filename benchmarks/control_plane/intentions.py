@@ -9,8 +9,6 @@ Consul, unless it is on the PATH.
 Each write changes or adds a row. The last row repeats the registrations right after 400 denials.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

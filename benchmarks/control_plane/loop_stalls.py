@@ -10,8 +10,6 @@ includes other load on the machine) and in the loop thread's CPU time.
 With ``--registrations``, the log also has so many new instances when `server-2` joins. They cost far more than keys.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -11,8 +11,6 @@ Each system has three servers and one agent, with ACLs. All clients write at the
 A session on the agent holds a lock throughout. The systems take turns, and each figure is the median of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

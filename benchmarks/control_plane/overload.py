@@ -10,8 +10,6 @@ bystander, and it prints the CPU time of all nodes for each request through one 
 ``CONSUL_PROGRAM`` and ``VAULT_PROGRAM`` name those programs, unless they are on the PATH.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,8 +1,6 @@
 """The well-behaved client of `benchmarks.control_plane.overload`. It runs in its own process, apart from the greedy
 clients."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -1,7 +1,5 @@
 """The greedy clients of `benchmarks.control_plane.overload`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,8 +1,6 @@
 """The site of `benchmarks.control_plane.overload`: three servers and some agents with ACLs, filled with a mid-size
 data set."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -6,8 +6,6 @@ Measures from just before the change is sent to one agent until it appears on a 
 This covers registration, Raft with its fsyncs, the view and the stream.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -7,8 +7,6 @@ no sockets, TLS or waits, so only Lictor's code is measured. Times are CPU times
 function calls instead, which other load on the machine does not affect.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import pstats

@@ -8,8 +8,6 @@ in thread CPU time, and the total cost. For scale, a leader sends heartbeats eve
 after 350 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -11,8 +11,6 @@ With ``--audit-log``, Lictor is compared with a Lictor cluster that writes an au
 With ``--history``, a Lictor cluster without its history replaces etcd.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -7,8 +7,6 @@ which is built unless ``LICTOR_ARTIFACTS`` has it (see ``tests/packages``). The 
 series, systemd keeps none of Lictor's sockets, as in a container.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -15,8 +15,6 @@ With ``--denials``, each agent also has a sidecar, whose views it watches and re
 the time from a wildcard denial to its confirmation.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import functools

@@ -7,8 +7,6 @@ token. One sidecar's stream is open, with a tenth of the services as its upstrea
 much. Each has one server and one agent, and CPU time is that of both. Consul runs only the operations that it has.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import json

@@ -3,8 +3,6 @@
 python -m benchmarks.control_plane.state_apply
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterable
 from time import thread_time as cpu

@@ -5,8 +5,6 @@
 Steps are timed in thread CPU time, so other load on the machine does not affect them.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -7,8 +7,6 @@ simulated by polling ``/v1/mesh/traffic`` continuously. The agent is also the se
 time, shown as a fraction of a core, covers everything between the sidecars and the UI.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

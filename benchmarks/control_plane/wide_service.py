@@ -5,8 +5,6 @@
 All three run in this process and handle each change in sequence. Prints each one's CPU time per change.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

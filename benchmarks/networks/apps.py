@@ -6,8 +6,6 @@
 A client prints its figures as JSON. Before that, it may ask for a fault: see `fault`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -8,8 +8,6 @@ each host. ``--caller`` and ``--server`` run that host's Lictor from another che
 iproute2 and nftables.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

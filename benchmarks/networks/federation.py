@@ -14,8 +14,6 @@ sending the request's bytes until the response arrives.
 Needs root, and what ``tests/hosts`` needs. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes

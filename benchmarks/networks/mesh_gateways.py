@@ -7,8 +7,6 @@ end to end and check an intention, with ``-http`` for each request. The gateways
 four proxies. Needs what :mod:`benchmarks.proxy.data_plane` needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The tables of the documents, by the name of their benchmark."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from benchmarks.pages.tables import Column, Row, Table

@@ -1,7 +1,5 @@
 """Draws factors as horizontal bars on a logarithmic scale, in SVG. A bar starts at 1, and extends left or right."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from html import escape

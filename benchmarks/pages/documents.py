@@ -1,7 +1,5 @@
 """Reads the published results, and puts the generated parts into the documents."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping
 from pathlib import Path

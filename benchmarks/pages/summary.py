@@ -1,7 +1,5 @@
 """The sentences and charts that summarize the results. Their wording follows the figures."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

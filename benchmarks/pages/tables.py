@@ -1,7 +1,5 @@
 """Formats a result's figures as Markdown tables, with Lictor's losses in bold."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

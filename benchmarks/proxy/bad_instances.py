@@ -6,8 +6,6 @@ Every case starts fresh processes, and runs on all paths at once. Each path has 
 Needs the extra ``envoy``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import socket

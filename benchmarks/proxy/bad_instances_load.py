@@ -1,7 +1,5 @@
 """The cases of :mod:`benchmarks.proxy.bad_instances` in which all instances work, but some are slower or smaller."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

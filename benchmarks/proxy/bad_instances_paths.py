@@ -1,7 +1,5 @@
 """The paths of :mod:`benchmarks.proxy.bad_instances`: from a client to instances that come and go."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -29,8 +29,6 @@ A Python without profile-guided optimization, which is pyenv's default, takes ab
 second worker adds almost no throughput, and takes 20 to 30% more CPU.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -4,8 +4,6 @@ Set ``CONSUL_PROGRAM`` to the executable. The agent persists nothing and allows 
 counted.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,8 +1,6 @@
 """Envoy for :mod:`benchmarks.proxy.data_plane`: one worker thread, TLS 1.3, a certificate on both sides, RBAC, no
 xDS."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

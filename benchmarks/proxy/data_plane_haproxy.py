@@ -1,8 +1,6 @@
 """HAProxy for :mod:`benchmarks.proxy.data_plane`: one thread, TLS 1.3 with a certificate on both sides, no
 resumption."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path

@@ -7,8 +7,6 @@ Run as a program, this is one sidecar:
 ``LICTOR_PROFILE=PREFIX`` writes a profile of each sidecar when it is stopped.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

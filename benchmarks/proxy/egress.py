@@ -7,8 +7,6 @@ With ``-http`` it authorizes each request by method and path. The CPU time is th
 :mod:`benchmarks.proxy.data_plane` needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

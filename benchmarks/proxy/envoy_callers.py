@@ -6,8 +6,6 @@ Envoy has four threads, and each caller has one instance. First no caller has pe
 all. The change denies one more path to one caller.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import socketserver

@@ -5,8 +5,6 @@
 The fleets are those of ``python -m tests.simulation.fleet``. Time is virtual, so the machine's load does not matter.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from benchmarks.support import results

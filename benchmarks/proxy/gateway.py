@@ -8,8 +8,6 @@ the others. The CPU time is that of the gateway alone. Needs what :mod:`benchmar
 Traefik, which ``TRAEFIK_PROGRAM`` names.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

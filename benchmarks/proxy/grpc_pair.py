@@ -7,8 +7,6 @@ raw connection, as a baseline. Needs the ``envoy`` extra. The client and app sha
 is not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -16,8 +16,6 @@ in user and kernel mode. Lictor's are configured by an agent, whose time is not 
 Needs nginx and haproxy.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -6,8 +6,6 @@ Both sidecars get the same requests, from ``--callers`` sidecars each. The reque
 (RS256, 900 bytes). One claim is forwarded to the app. Needs nginx.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

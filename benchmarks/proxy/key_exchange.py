@@ -6,8 +6,6 @@ Both ends use the proxy's TLS contexts, in one process and without sockets. The 
 rounds. Needs OpenSSL 3.5 or later, as in the packages.
 """
 
-from __future__ import annotations
-
 import argparse
 import ssl
 import statistics

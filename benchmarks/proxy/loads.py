@@ -1,7 +1,5 @@
 """The loads of the data plane's benchmarks, as sides of a comparison."""
 
-from __future__ import annotations
-
 import itertools
 import ssl
 import subprocess

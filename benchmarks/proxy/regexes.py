@@ -5,8 +5,6 @@
 All pairs get the same requests, which match the last of 100 permissions, or the last of 512 routes. Needs nginx.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import subprocess

@@ -15,8 +15,6 @@ also the first that the server's sidecar receives. The further service is new to
 Needs root for the test host, which is a network namespace; and curl, nginx and wrk. The sidecars run unprivileged.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import re

@@ -3,8 +3,6 @@
 Each group is a context manager. It starts what both releases need, and yields the loads to apply to each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 

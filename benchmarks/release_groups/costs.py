@@ -1,7 +1,5 @@
 """The groups that compare CPU time, memory and rates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The groups that compare what applications experience. This checkout's benchmarks run each release."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Compiled checkouts of any release, and the benchmarks in them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

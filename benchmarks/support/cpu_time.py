@@ -1,7 +1,5 @@
 """Reads other processes' CPU time from their kernel clocks, because /proc has a resolution of only 10 ms."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from contextlib import suppress

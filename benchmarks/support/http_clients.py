@@ -1,7 +1,5 @@
 """HTTP/1.1 clients that keep their connections between the turns of a comparison, or connect for each request."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

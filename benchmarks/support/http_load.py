@@ -4,8 +4,6 @@ Each of C connections sends its next request once the previous response arrives.
 Content-Length or chunked body; anything else aborts the run with an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Unlike CPU time, the count does not depend on the machine's load, so it shows a 
 It excludes the kernel. ``python -m benchmarks.releases --only instructions`` uses it.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Decides whether a figure is clearly worse than in an older release, and formats the comparison."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A benchmark writes one when it gets ``--result FILE``. Only ``python -m benchmarks.publish`` replaces a published one.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs a benchmark in a process of its own, and checks for what it needs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

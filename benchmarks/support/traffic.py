@@ -8,8 +8,6 @@ body of 1 KB and a header that varies.
               30 % of the responses are chunked
 """
 
-from __future__ import annotations
-
 import functools
 import http.client
 import json

@@ -4,8 +4,6 @@ Header blocks are encoded beforehand as browsers and Go encode them, with Huffma
 client needs only a few microseconds per request.
 """
 
-from __future__ import annotations
-
 import functools
 import selectors
 import socket

@@ -7,8 +7,6 @@ The interval is a jackknife over blocks of consecutive rounds, which allows for 
 covers the noise within a run, but not the differences between two starts of a program or between two machines.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import random

@@ -1,7 +1,5 @@
 """Reports whether a command has changed anything, for tools such as Ansible."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout

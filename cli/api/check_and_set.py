@@ -1,7 +1,5 @@
 """Check-and-set: the flags ``-cas`` and ``-modify-index`` of every command that offers it."""
 
-from __future__ import annotations
-
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Flag, whole_number
 

@@ -1,7 +1,5 @@
 """The API client of a command, and the flags that configure it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Unpack

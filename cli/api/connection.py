@@ -4,8 +4,6 @@ Flags take precedence over the environment. The variables mean the same as in Co
 first, then as ``CONSUL_…``.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re
@@ -17,6 +15,7 @@ from node.api.client.tls_settings import TlsSettings
 from node.host.text_files import NotText, read_text
 from raftstate.model.reason_codes import PERMISSION_DENIED
 from raftstate.model.values.address import split_host_port
+lazy from node.host.host_tokens import DNS, MANAGEMENT, token_path
 
 AGENT = "agent"
 """The help group of the flags below, which every command that contacts an agent accepts."""
@@ -134,8 +133,6 @@ def with_token_advice(error: UserFacingError, args: Args) -> str:
     is_proxy = args.text("sidecar-for") or args.text(GATEWAY_NAME)
     if error.reason != PERMISSION_DENIED or is_proxy or setting(args, "token") or setting(args, "token-file"):
         return str(error)
-    from node.host.host_tokens import DNS, MANAGEMENT, token_path
-
     if _token_file(args) != str(token_path(data_dir(), DNS)):
         return str(error)
     return (

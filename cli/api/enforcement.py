@@ -3,12 +3,9 @@
 The write has succeeded by then. So whatever fails here, the only error is `NotEnforced`.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.narrowing import ALL, Scope
@@ -17,9 +14,7 @@ from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import called_as_consul, echo, name_list, note, one_line
 from cli.terminal.progress import Progress
 from raftstate.model.values.address import without_password
-
-if TYPE_CHECKING:
-    from node.api.client.results import EnforcementProblem, EnforcementReport
+lazy from node.api.client.results import EnforcementProblem, EnforcementReport
 
 DEFAULT_WAIT_S = 5.0
 STEP_S = 1.0

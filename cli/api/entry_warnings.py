@@ -1,7 +1,5 @@
 """Prints the agent's warnings about written entries and intentions, such as dangling references."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

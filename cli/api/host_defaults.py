@@ -1,7 +1,5 @@
 """What commands use by default on a host that `lictor setup` has set up: its agent's address, and an ACL token."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
@@ -11,6 +9,7 @@ from node.host.directory import DATA_DIR, HostDirectory
 from node.host.host_socket import socket_address
 from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows
 from raftstate.model.values.address import partition_address
+lazy from node.host import host_tokens as tokens
 
 DATA_DIR_VARIABLE = "LICTOR_DATA_DIR"
 TOKEN_VARIABLE = "LICTOR_DEFAULT_TOKEN_FILE"  # noqa: S105 - a name
@@ -75,8 +74,6 @@ def _port_owners(address: str) -> set[int]:
 
 def proxy_token_file(directory: Path, service: str, instance: str) -> Path | None:
     """Return a proxy's own file in a token directory: its instance's, or else its service's."""
-    from node.host import host_tokens as tokens
-
     names = ((tokens.instance_token, instance), (tokens.service_token, service))
     files = (directory / token_of(name) for token_of, name in names if not tokens.file_name_problem(name))
     return next(filter(os.path.exists, files), None)
@@ -91,8 +88,6 @@ def default_token_file(address: str, *, instance: str = "", gateway: str = "") -
     if TOKEN_VARIABLE in os.environ:
         candidates = [os.environ[TOKEN_VARIABLE]]
     elif is_host_agent(address):
-        from node.host import host_tokens as tokens
-
         directory = HostDirectory(data_dir()).tokens
         best = (
             proxy_token_file(directory, gateway, instance) if instance or gateway else directory / tokens.MANAGEMENT

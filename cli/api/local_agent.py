@@ -1,7 +1,5 @@
 """What the files on this host say about an agent that does not respond."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path

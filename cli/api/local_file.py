@@ -1,7 +1,5 @@
 """Finds the ``cluster.toml`` of a local cluster whose nodes were started with ``lictor agent``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,16 +1,10 @@
 """Which Lictor versions the members of a cluster run, from the rows of ``/v1/agent/members``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from cli.terminal.output import name_list
 from node.version import version_numbers
-
-if TYPE_CHECKING:
-    from node.api.client.results import MemberRow
-
+lazy from node.api.client.results import MemberRow
 
 UNKNOWN = "unknown"
 ALIVE = 1

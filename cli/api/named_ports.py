@@ -1,7 +1,5 @@
 """Named ports in registrations: the ``-ports`` flag, and the warning about an upstream's unknown port."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -14,6 +12,7 @@ from cli.terminal.flags import Flag, port
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
 from raftstate.model.rows.ports import port_name_problem, ports_from_pairs, ports_problem
+lazy from raftstate.entries.port_uses import PortUse
 
 WAIT_S = 3.0
 """How long a warning may wait for a leader."""
@@ -38,8 +37,6 @@ def ports_flag(prefix: str = "") -> Flag:
 def warn_about_upstream_ports(api: ApiClient, registration: Any) -> None:
     """Warn of each local upstream in a registration whose port no instance declares. Failed reads are ignored."""
     for service, name in dict.fromkeys(_named_upstreams(registration)):
-        from raftstate.entries.port_uses import PortUse  # imported late: few registrations need it
-
         with suppress(UserFacingError):
             quick = Api.like(api, wait_s=min(api.wait_s, WAIT_S))
             rows = [*quick.catalog.service(service).rows(), *quick.catalog.proxies(service).rows()]

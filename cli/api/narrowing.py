@@ -3,8 +3,6 @@
 Intentions and entries are given as the API returns them, with None for one that does not exist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds out which local cluster a process belongs to, so that no command uses another one unnoticed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

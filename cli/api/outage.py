@@ -1,11 +1,8 @@
 """Explains why a diagnostic command gets no result: its agent is down, or has no leader."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.connection import setting
@@ -15,10 +12,9 @@ from cli.terminal.flags import Args
 from node.api.client.errors import NoResponse
 from node.host.directory import DATA_DIR, UNIT_RECORDS, HostDirectory
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
-
-if TYPE_CHECKING:
-    from node.api.client.results import MeshStatus
-    from node.observability.diagnosis.findings import Finding, Reason
+lazy from cli.api.local_agent import explain_agent, explain_host, recorded_agent
+lazy from node.api.client.results import MeshStatus
+lazy from node.observability.diagnosis.findings import Finding, Reason
 
 WAIT_S = 10.0
 
@@ -51,8 +47,6 @@ def _diagnosis(api: Api) -> MeshStatus:
 
 def missing_leader(api: Api) -> Reason | None:
     """Return why the agent has no leader."""
-    from node.observability.diagnosis.findings import Reason  # a slow import
-
     try:
         status = _diagnosis(api)
     except UserFacingError as error:  # after a restart, an agent cannot even check the anonymous token
@@ -77,8 +71,6 @@ def _agent_failure(error: UserFacingError, args: Args, *more_directories: Path) 
     is_from_setup = is_own and (host.is_set_up() or os.path.exists(host.unfinished_setup))
     if not (directories or is_from_setup):
         return None
-    from cli.api.local_agent import explain_agent, explain_host, recorded_agent  # slow imports
-
     status = recorded_agent(directories)
     if is_from_setup and (status or isinstance(error, AgentDown)):
         return explain_host(host, status)

@@ -1,7 +1,5 @@
 """Lets a command that follows long work outlast an election or the restart of an agent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cli.errors import NoAgent, NoLeader

@@ -3,8 +3,6 @@
 The command is not sent there, because the same ID may stand for different instances on different hosts.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The warning about a new service whose name is already in use in another case."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Tells the user how to undo a destructive command. The hint goes to standard error, so results are unchanged."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator

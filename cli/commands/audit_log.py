@@ -1,7 +1,5 @@
 """``lictor audit-log``: who changed what, and whether that record is intact."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

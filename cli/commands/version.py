@@ -1,7 +1,5 @@
 """``lictor version``: the version, the commit it was built from, and whether the data plane is compiled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cli.compiled import is_compiled

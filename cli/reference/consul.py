@@ -1,7 +1,5 @@
 """Generates ``docs/reference/consul-settings.md`` from the tables that decide how Consul's settings are handled."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

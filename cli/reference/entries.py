@@ -1,7 +1,5 @@
 """Generates ``docs/reference/config-entries.md`` from the kinds of configuration entries and their schemas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec import inspect

@@ -1,7 +1,5 @@
 """Generates ``docs/reference/envoy-differences.md`` from the table of differences."""
 
-from __future__ import annotations
-
 from raftstate.entries.envoy_differences import Difference
 
 _HEADER = """\

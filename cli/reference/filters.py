@@ -3,8 +3,6 @@
 It reads the source files, because a compiled module has neither docstrings nor comments.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The part of ``metrics.md`` that compares Lictor with the key metrics on Consul's telemetry page."""
 
-from __future__ import annotations
-
 _PROVIDED = (
     ("kvs_apply", "the leader", ""),
     ("txn_apply", "the leader", ""),

@@ -1,7 +1,5 @@
 """Generates ``docs/reference/new-defaults.md`` from the declarations of the new defaults."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.new_defaults import NEW_DEFAULTS, NewDefault
 from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS, RetiredDefault
 

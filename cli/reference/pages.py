@@ -3,8 +3,6 @@
 ``python -m cli.reference`` regenerates them; a test fails while they differ from the declarations.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generates the settings reference, and the JSON Schema of ``cluster.toml``, from the declarations."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

@@ -3,8 +3,6 @@
 Source: Consul's ``agent/config/flags.go``. The table in `node.config.consul.keys` defines how each key is handled.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from cli.terminal.flags import Args, Flag, split_pairs

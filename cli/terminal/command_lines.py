@@ -1,7 +1,5 @@
 """Rewrites the user's command line for another node. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

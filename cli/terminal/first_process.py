@@ -1,7 +1,5 @@
 """Signals for a command that is a container's first process."""
 
-from __future__ import annotations
-
 import os
 import signal
 

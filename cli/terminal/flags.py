@@ -4,8 +4,6 @@ argparse cannot parse these: it matches prefixes of single-dash long options and
 *command* can be run (``services register``); a *top-level command* may only group subcommands (``services``).
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The flags that ``lictor logs`` and ``lictor cluster logs`` share."""
 
-from __future__ import annotations
-
 from cli.terminal.flags import Flag, whole_number
 
 LEVELS = ("trace", "debug", "info", "warn", "err")

@@ -4,8 +4,6 @@ Names, notes and check output are untrusted. All output passes through this modu
 so that such text cannot control the terminal or forge a line.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

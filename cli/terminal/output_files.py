@@ -1,7 +1,5 @@
 """Writes the files that a user names as a command's output. A device or a pipe is written to, and never replaced."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Progress messages for a command that may take long. They go to stderr, and a quick command prints none."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Self

@@ -1,7 +1,5 @@
 """Prints the rows of a response as a table or as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

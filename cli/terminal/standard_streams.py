@@ -1,7 +1,5 @@
 """Setup of stdin, stdout and stderr, so that output is either written completely or the command fails."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

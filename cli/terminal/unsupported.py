@@ -1,7 +1,5 @@
 """Consul commands and flags that Lictor does not support, with the reason and the alternative for each."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _NO_TENANCY = "a cluster has no namespaces or partitions; run a separate cluster for each"

@@ -4,8 +4,6 @@ The pages are written for GitHub, so Zensical runs on an adapted copy. Files out
 to become pages too, and the navigation is read from the tables of ``docs/README.md``. Any warning fails the build.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

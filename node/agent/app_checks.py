@@ -7,8 +7,6 @@ While nobody can probe, the check keeps its last result. Once the app listens, i
 The check is no part of the instance's registration. It is saved separately, in a file that release 0.14.0 ignores.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

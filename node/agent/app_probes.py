@@ -4,8 +4,6 @@ The kernel completes connections to such an application, so TCP health checks an
 in the stopped state, or its connections stay in the accept queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

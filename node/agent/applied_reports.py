@@ -4,8 +4,6 @@ A report is sent after a change, and on each new connection. The next one waits 
 holds for a second unless a command is waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

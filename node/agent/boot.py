@@ -1,7 +1,5 @@
 """Tells a reboot of the host from a restart of the agent. After a reboot, the last results of probes are outdated."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import uuid

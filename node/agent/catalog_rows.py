@@ -1,7 +1,5 @@
 """A node's catalog rows, in the form that its agent compares with the local state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

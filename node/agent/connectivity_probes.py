@@ -3,8 +3,6 @@
 Envoy cannot run probes. The agent then uses the instance's leaf certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Sequence
@@ -26,6 +24,9 @@ from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.ports import split_port_reference
 from raftstate.model.values.address import host_port
 from raftstate.model.values.clusters import split_service_key
+lazy from proxy.clusters.gateway_dialer import paths_to
+lazy from proxy.clusters.probe import probe_instances
+lazy from proxy.identity.peer import Revoked
 
 CONNECT_TIMEOUT_S = 4.0
 GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")
@@ -76,10 +77,6 @@ async def _probe_from_agent(
     callees: Sequence[Endpoint],
     upstreams: Sequence[SidecarUpstream],
 ) -> tuple[ProbeResult, ...]:
-    from proxy.clusters.gateway_dialer import paths_to
-    from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
-    from proxy.identity.peer import Revoked
-
     leaf = leaves.cached(request.service, request.instance)
     bundle = leaves.roots()
     if leaf is None or bundle is None:

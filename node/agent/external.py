@@ -4,8 +4,6 @@ Heartbeat responses tell the agent when its assignment has changed, and the agen
 written as soon as the status changes. If only the output changes, it is written at most once a minute.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

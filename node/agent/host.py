@@ -1,7 +1,5 @@
 """What the subjects of an agent's host share. It is to them what `node.server.core` is to a server's."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.agent.agent import LocalAgent

@@ -1,7 +1,5 @@
 """Reports what is wrong with an agent's host as health checks of its node."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import suppress

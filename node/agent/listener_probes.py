@@ -3,8 +3,6 @@
 A probe never sends a request, and performs a handshake only with the gateway itself, never with a backend.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -14,6 +12,8 @@ import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
+lazy from cryptography import x509
+
 from proxy.matching.hostnames import Hostnames
 from proxy.net.trusted_proxies import TrustedProxies
 from raftstate.entries.certificate_status import certificate_covers
@@ -21,6 +21,7 @@ from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream
 from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 from raftstate.model.values.wording import join_names
+lazy from proxy.identity.ingress_tls import names_of
 
 TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
@@ -127,11 +128,6 @@ async def _receive(sock: socket.socket) -> bytes:
 
 def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
     """Check a certificate as a client of ``host`` would. Return the cause of a failure, if any, and a description."""
-    # Imported late: client agents do not otherwise need `cryptography`.
-    from cryptography import x509
-
-    from proxy.identity.ingress_tls import names_of
-
     try:
         leaf = x509.load_der_x509_certificate(der)
         names = names_of(leaf)

@@ -1,7 +1,5 @@
 """What an agent needs to know about its node's place in the cluster, on a server and on a client alike."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ traffic, and much longer otherwise. When a user starts watching, the server send
 notifies all agents at once without an extra message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

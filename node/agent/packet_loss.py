@@ -1,7 +1,5 @@
 """Measures the packet loss on a node's connections to the servers, from the kernel's count of retransmissions."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque

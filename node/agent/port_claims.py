@@ -1,7 +1,5 @@
 """Which sidecar owns a local port that several have registered: the one that registered it first. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftstate.model.proxy.local_sidecars import PortClaim

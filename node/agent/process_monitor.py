@@ -1,7 +1,5 @@
 """Keeps the status of the host's Lictor processes current, for the agent's reports."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

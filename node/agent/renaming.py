@@ -3,8 +3,6 @@
 The catalog identifies a host by its node ID. The node keeps its old name until the catalog accepts the new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@ A proxy whose token is rejected records that it is locked out, and hears nothing
 learn of a later deregistration, after which nobody needs it to get a new token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Container, Sequence

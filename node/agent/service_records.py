@@ -1,7 +1,5 @@
 """Builds the record of a service and its checks, which is then applied and saved. It changes no registration."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

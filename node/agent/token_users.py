@@ -1,7 +1,5 @@
 """What depends on which ACL token on this host, to name what a restore or an expiry cuts off."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.agent.local import LocalState

@@ -7,8 +7,6 @@ The listening proxy never sees the connection.
 A firewall that restricts these ports by user must allow the agent's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools

@@ -4,8 +4,6 @@ The first check of a field loads modules and builds types, which takes up to 60 
 thread until the same check has passed with each of its fields.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any

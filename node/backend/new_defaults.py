@@ -1,7 +1,5 @@
 """Reads that depend on the cluster's new defaults (`raftstate.model.rows.new_defaults`)."""
 
-from __future__ import annotations
-
 from node.backend.interface import Reads
 from raftstate.entries.affected import Entries
 from raftstate.entries.any_case import AnyCaseEntries

@@ -1,7 +1,5 @@
 """Finds out whether anything listens at a proxy's port."""
 
-from __future__ import annotations
-
 import asyncio
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Settings of a local agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """The Unix sockets on which a node serves its API."""
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """All settings by their full keys, such as ``dns.node_ttl``. The table ``node`` is the node's own section."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 ``::`` stands for both IP families, as in Consul, unless the same list names an IPv4 address.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Describes each of a node's settings for its operator. Pure."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from node.config.declarations import SETTINGS

@@ -1,7 +1,5 @@
 """``cluster.toml``: one file describes the whole cluster, and each node reads its own section."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -34,6 +32,8 @@ from node.errors import ConfigErrors
 from node.host.pipes import base_directory
 from node.host.text_files import NotText, read_text
 from raftstate.model.values.address import host_port
+lazy from node.config.auto_join.errors import AutoJoinError
+lazy from node.config.auto_join.sources import is_source, parse_source
 
 EMPTY: Mapping[str, str] = MappingProxyType({})
 _IP_AND_PORT = re.compile(r"[0-9.]+(:[0-9]{1,5})?|[0-9a-fA-F:]+|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?")
@@ -325,9 +325,6 @@ def _check_cluster(config: ClusterConfig, problems: list[str], *, needs_servers:
 
 
 def _auto_join_problems(table: str, entries: Iterable[str]) -> Iterator[str]:
-    from node.config.auto_join.errors import AutoJoinError  # imported late: most clusters have no links
-    from node.config.auto_join.sources import is_source, parse_source
-
     for entry in filter(is_source, entries):
         try:
             parse_source(entry)

@@ -3,8 +3,6 @@
 This works on the file's tables before they are validated, and leaves invalid values for that validation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from pathlib import Path

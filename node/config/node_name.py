@@ -1,7 +1,5 @@
 """The name of a node whose configuration sets none."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

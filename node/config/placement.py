@@ -5,8 +5,6 @@ that the join has detected is otherwise detected again. Any other, such as a NAT
 is left alone.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

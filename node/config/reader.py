@@ -4,8 +4,6 @@ Each table of the file is a struct in `node.config.settings`. A field's type det
 `Setting` adds the details.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import re

@@ -1,7 +1,5 @@
 """Reloading ``cluster.toml``: which changed keys a running node applies, and which need a restart."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Merges sources into the one configuration that a node runs with. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the settings that the cluster owns combine with a node's own. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import combinations

@@ -1,7 +1,5 @@
 """The sources in Lictor's own format: a ``cluster.toml``, and ``KEY=VALUE`` assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal, get_origin

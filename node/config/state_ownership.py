@@ -6,8 +6,6 @@ an empty cluster next to its data. The subdirectory records the name in the node
 Raft ID and never changes.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The kinds of ACL token that an operator can set for an agent."""
 
-from __future__ import annotations
-
 TOKEN_KINDS = ("default", "dns", "agent", "agent_recovery", "config_file_service_registration", "replication")
 _OLD_NAMES = {
     "acl_token": "default",

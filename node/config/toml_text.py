@@ -1,7 +1,5 @@
 """Parses and serializes the tables of a ``cluster.toml``."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

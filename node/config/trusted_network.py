@@ -3,8 +3,6 @@
 It is an environment variable, so that the configuration files stay valid for Consul.
 """
 
-from __future__ import annotations
-
 import os
 
 VARIABLE = "LICTOR_TRUST_NETWORK"

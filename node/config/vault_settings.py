@@ -3,8 +3,6 @@
 Source: Consul's reference, "Vault as a service mesh certificate authority".
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Agents validate them but never run anything from them. ``lictor cluster up -config`` starts the workloads.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Collection, Iterator

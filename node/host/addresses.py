@@ -1,15 +1,13 @@
 """This host's IP addresses, and what it can reach."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
+
+lazy import psutil
 
 
 def addresses_like(example: str) -> dict[str, list[str]]:
     """Return each interface's addresses that have the IP version of ``example``, except for link-local ones."""
-    import psutil  # imported late: most agents never need it
-
     family = socket.AF_INET6 if ":" in example else socket.AF_INET
     result = {}
     for interface, items in psutil.net_if_addrs().items():

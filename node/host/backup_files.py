@@ -1,7 +1,5 @@
 """Where the backups that ``lictor setup`` schedules are stored on a host."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

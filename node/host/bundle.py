@@ -5,11 +5,10 @@ installation hard-links the bundle into ``/opt/lictor/snapshots``, and new proce
 a shared lock on it, and the next installation deletes the snapshots that nobody locks.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path
+lazy import ssl
 
 
 def bundle_directory() -> Path | None:
@@ -30,6 +29,4 @@ def bundled_versions() -> dict[str, str]:
     """Return the versions of Python and OpenSSL if they are bundled, so that the host's updates do not cover them."""
     if bundle_directory() is None:
         return {}
-    import ssl  # slow to import
-
     return {"Python": sys.version.split()[0], "OpenSSL": ssl.OPENSSL_VERSION.split()[1]}

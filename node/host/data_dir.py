@@ -1,7 +1,5 @@
 """A node's data directory: private to its owner, and locked by one process at a time."""
 
-from __future__ import annotations
-
 import logging
 import os
 import uuid

@@ -1,7 +1,5 @@
 """Connected UDP sockets."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

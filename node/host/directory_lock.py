@@ -1,7 +1,5 @@
 """Locks on directories and files, which end with their process."""
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os

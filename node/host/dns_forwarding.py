@@ -1,7 +1,5 @@
 """The files of ``lictor setup dns``, and whether the host's resolver still forwards mesh names to the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

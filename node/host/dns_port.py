@@ -1,7 +1,5 @@
 """Tests whether datagrams reach an agent's DNS port, and its replies return."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Lets a listener finish its work after it has stopped accepting. New clients wait for the next process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sized
 

@@ -1,7 +1,5 @@
 """The error of this package's work for commands."""
 
-from __future__ import annotations
-
 from raftstate.user_errors import UserFacingError
 
 

@@ -1,7 +1,5 @@
 """Checks whether a local port can be bound."""
 
-from __future__ import annotations
-
 import socket
 
 from node.host.sockets import bound_socket

@@ -4,8 +4,6 @@ Any local user can listen on a loopback port while the agent is stopped. The soc
 only root and the agent's user can enter, so each end knows who is at the other.
 """
 
-from __future__ import annotations
-
 import os
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ACL tokens that a host keeps for its own use: one 0600 file each, in ``tokens`` in its data directory."""
 
-from __future__ import annotations
-
 import glob
 import re
 from collections.abc import Mapping

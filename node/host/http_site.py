@@ -1,7 +1,5 @@
 """An aiohttp site that accepts connections like the node's other listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

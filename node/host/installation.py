@@ -3,8 +3,6 @@
 ``setup.py`` runs this file, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import re

@@ -1,7 +1,5 @@
 """The addresses at which an operator has told this host to look for its servers. A running agent rereads them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Additional log destinations: a rotated file, and syslog."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

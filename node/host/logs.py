@@ -1,7 +1,5 @@
 """A node's log: ``key=value`` lines on stderr. Secrets are never logged."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Iterator

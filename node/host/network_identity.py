@@ -1,7 +1,5 @@
 """Tells whether two processes are in the same network namespace of the same host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proxy.net.proc import BOOT_ID

@@ -4,8 +4,6 @@
 for a decision to create, overwrite, start empty or skip a guard. All functions block, and may raise other OSErrors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -4,8 +4,6 @@ The first read copies the pipe to an anonymous file in memory. Later reads use t
 that is started with `inheritance`.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

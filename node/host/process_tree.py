@@ -4,8 +4,6 @@ A shell does not pass SIGTERM on to the program that it waits for, so signalling
 process group does not help: the command stays in its caller's group, so that terminals and job control keep working.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -13,10 +11,11 @@ import sys
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    import psutil
+lazy import psutil
+
+lazy from proxy.transparent import linux
 
 KILL_AFTER_S = 5.0
 """How long processes have to exit after SIGTERM."""
@@ -31,10 +30,6 @@ def adopt_orphans() -> ProcessTree:
 
     This process becomes the parent of each descendant whose own parent exits, and must call `reap_orphans`.
     """
-    import psutil
-
-    from proxy.transparent import linux  # ctypes is slow to import
-
     try:
         linux.become_subreaper()
     except OSError as error:  # some emulators and sandboxes lack it
@@ -53,8 +48,6 @@ def with_descendants(
     is_root: Callable[[psutil.Process], bool], excluded: Collection[int] = ()
 ) -> list[psutil.Process]:
     """Return the processes that ``is_root`` selects, and their descendants. ``excluded`` has branches to skip."""
-    import psutil
-
     found = []
     children: dict[int, list[psutil.Process]] = {}
     for pid in psutil.pids():
@@ -76,8 +69,6 @@ class ProcessTree:
 
     def __init__(self, root: int, excluded: Collection[int] = ()) -> None:
         """The root is this process, or a child that is not reaped yet. ``excluded`` has the roots of other trees."""
-        import psutil  # slow to import
-
         self._excluded = excluded
         self._members: set[psutil.Process] = set()
         self._terminated: set[psutil.Process] = set()
@@ -139,8 +130,6 @@ def run_with_timeout(command: Sequence[str], timeout_s: float, **options: Any) -
 
 
 def _has_exited(process: psutil.Process) -> bool:
-    import psutil
-
     try:
         # A process is listed as a zombie as soon as its main thread has exited.
         return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1
@@ -149,7 +138,5 @@ def _has_exited(process: psutil.Process) -> bool:
 
 
 def _send(process: psutil.Process, number: int) -> None:
-    import psutil
-
     with suppress(psutil.Error):
         process.send_signal(number)

@@ -4,8 +4,6 @@
 `node.processes.sidecar.reload`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

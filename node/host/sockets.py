@@ -1,12 +1,11 @@
 """Binds listening sockets."""
 
-from __future__ import annotations
-
 import socket
 import time
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
+lazy import shutil
 
 from node.host.host_socket import socket_address
 from raftstate.model.values.address import host_port, is_ip
@@ -94,8 +93,6 @@ def unix_socket(path: Path, mode: int, owner: Owner = OWN_USER) -> socket.socket
 
 
 def _change_owner(path: Path, owner: Owner) -> None:
-    import shutil  # few agents need it, and this module is loaded before the ports are bound
-
     user, group = (int(name) if name.isdecimal() else name or -1 for name in owner)
     try:
         shutil.chown(path, user, group)

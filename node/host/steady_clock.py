@@ -5,8 +5,6 @@ time if both nearly agree, or if they have disagreed for a day of running. So a 
 expire anything early, and a host that was off expires things late until it has run for a day.
 """
 
-from __future__ import annotations
-
 DOUBT_S = 24 * 3600.0
 SAVED_STEP_S = 600.0
 """The remembered time is saved in steps, so that an idle process seldom writes it."""

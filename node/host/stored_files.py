@@ -3,8 +3,6 @@
 ``advice`` tells the user what to do about a damaged file, and what that loses.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Runs ``systemctl``."""
 
-from __future__ import annotations
-
 import subprocess
 
 from node.host.errors import HostError

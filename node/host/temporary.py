@@ -1,7 +1,5 @@
 """Where temporary files go, also in a container with a read-only root."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import suppress
 

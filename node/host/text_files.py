@@ -1,7 +1,5 @@
 """Reads hand-written text files, in the encodings that editors and Windows use."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The marker names the subcommand. The command locks it, so that a setup that is still running does not count.
 """
 
-from __future__ import annotations
-
 import fcntl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Runs a host's long-lived processes: as the package's systemd units, or else in the background."""
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Lets root handle an agent's files with only that agent's permissions, because its user may have planted links."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Certificate building blocks shared by the node CA and the mesh CA."""
 
-from __future__ import annotations
-
 import datetime
 import os
 

@@ -3,8 +3,6 @@
 Consul's files are only read, so its agent can start again. All functions block on disk I/O.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from pathlib import Path

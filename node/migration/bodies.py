@@ -1,7 +1,5 @@
 """Adapts the bodies of forwarded requests and responses. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The two clusters, as the mirror, the handover and the commands use them."""
 
-from __future__ import annotations
-
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Decides how a handover ends once ``lictor migrate finish`` has begun to stop Consul. Pure."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from raftstate.model.rows.migration import Handover, Stage

@@ -3,19 +3,14 @@
 Source: ``github.com/hashicorp/go-connlimit``. Consul closes a further connection, in newer versions after a 429.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import CONNECTION_LIMIT_ADVICE
 from raftstate.user_errors import UserFacingError
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentSelf
-
+lazy from node.api.client.results import AgentSelf
 
 RESERVED_CONNECTIONS = 20
 """For short requests, and for the mirror and the handover if Lictor's leader runs on the same host."""

@@ -1,7 +1,5 @@
 """An agent's connections to Consul's servers."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl

@@ -3,8 +3,6 @@
 Source: ``persistedService``, ``persistedCheck`` and ``persistedCheckState`` in Consul's ``agent`` package.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The error of the mirror and the handover."""
 
-from __future__ import annotations
-
 from raftstate.user_errors import UserFacingError
 
 

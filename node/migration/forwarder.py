@@ -4,8 +4,6 @@ A response is passed on only if Lictor's leader confirms afterwards that the mig
 snapshot is taken after the freeze, so it has every acknowledged write, however late an agent learns of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

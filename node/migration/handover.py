@@ -1,14 +1,12 @@
 """The steps that end a migration: loading Consul's keys and sessions, or leaving everything to Consul."""
 
-from __future__ import annotations
-
 import json
 import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from itertools import batched
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -26,10 +24,7 @@ from raftstate.model.rows.migration import Phase
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover
 from raftstate.user_errors import UserFacingError
-
-if TYPE_CHECKING:
-    from node.api.client.results import SessionRow
-
+lazy from node.api.client.results import SessionRow
 
 DRAIN_S = 1.0
 """The time for requests in flight. A slower one ends with an unknown outcome, so safety does not depend on it."""

@@ -1,7 +1,5 @@
 """Installs what lets an agent run beside Consul. `node.server.migration` has the servers' part."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -9,10 +7,10 @@ from node.agent.host import Host
 from node.config.settings import ClusterConfig, NodeConfig
 from node.jobs import ServerJob
 from node.migration.switch import MigrationSwitch
+lazy from node.server.migration.worker_job import MigrationWorker
 
 if TYPE_CHECKING:
     from node.multicluster.consul_fallback.client import ConsulFallback
-    from node.server.migration.worker_job import MigrationWorker
 
 
 class Migration(NamedTuple):

@@ -1,7 +1,5 @@
 """Detects writes that reach Consul after the handover's snapshot, from clients that bypass Lictor's agents."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The leader's side of a handover. Its state is replicated, so another leader continues or cancels it."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """Decides which side serves an API request during a migration. Pure."""
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 

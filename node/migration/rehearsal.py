@@ -1,7 +1,5 @@
 """Runs the mirror and the handover in memory, to find what Lictor would reject. Consul is only read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Serves the HTTP API of a `ScratchBackend` to blocking code in the same process. It opens no port."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Reads a snapshot of the running Consul. It is kept in memory only, because it has the CA's key and all tokens."""
 
-from __future__ import annotations
-
 import base64
 import io
 import tarfile

@@ -1,9 +1,6 @@
 """Turns forwarding on and off. Every agent watches the trust bundle, which says whether a migration is running."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -12,9 +9,7 @@ from node.api.http.requests.context import Context
 from node.migration.ownership import Handling, handling_of
 from raftstate.model.rows.certificates import CARoots
 from raftstate.model.rows.migration import MIRROR_HEADER
-
-if TYPE_CHECKING:
-    from node.migration.forwarder import Forwarder
+lazy from node.migration.forwarder import Forwarder
 
 
 class MigrationSwitch:
@@ -40,8 +35,6 @@ class MigrationSwitch:
         if handling is Handling.LOCAL or not await self._is_migrating(handling):
             return None
         if self._forwarder is None:
-            from node.migration.forwarder import Forwarder
-
             self._forwarder = Forwarder(
                 self._cert_file, self._key_file, partial(self._agent.set_node_warning, is_measurement=True)
             )

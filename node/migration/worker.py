@@ -4,8 +4,6 @@ It reads a `MigrationAccess` from its standard input, and exits when that is clo
 a socket, through which it passes one end of each connection to the server. So no port of the server needs to be open.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

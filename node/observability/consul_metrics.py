@@ -3,8 +3,6 @@
 Prometheus reads the totals. Consul's JSON has intervals of ten seconds, which collectors store as they are.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

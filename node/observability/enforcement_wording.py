@@ -1,7 +1,5 @@
 """Why a proxy has not confirmed a change, for people."""
 
-from __future__ import annotations
-
 from node.backend.protocol.enforcement_rpcs import Reason
 
 EXPLANATIONS = {

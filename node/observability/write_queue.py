@@ -4,8 +4,6 @@ The loop never waits for the disk. If the queue is full, its owner adds a *gap* 
 was lost. Each further loss replaces that marker, so a full queue does not grow.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Concatenate

@@ -1,7 +1,5 @@
 """The second layer of a server: its Raft replica, and its connections to the other servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The third layer of a server: the backend that reads and writes. Each subject's `install` builds on it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any

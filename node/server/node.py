@@ -4,8 +4,6 @@ It is built in three layers: `storage`, `consensus` and `core`. Each subject the
 the core, in the `install` module of its folder.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import AsyncExitStack

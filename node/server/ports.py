@@ -1,7 +1,5 @@
 """The ports on which a server listens: for RPCs and Raft, for other datacenters, and for peers."""
 
-from __future__ import annotations
-
 import hashlib
 
 from node.backend.rpc.listener import JoinEndpoint, LinkEndpoint, Listener

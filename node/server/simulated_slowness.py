@@ -4,8 +4,6 @@ A server delays its journal's syncs, and the Raft traffic that it receives. The 
 ends of a link.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

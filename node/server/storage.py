@@ -1,7 +1,5 @@
 """The first layer of a server: what it finds on its disk."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -16,8 +16,6 @@ The files in ``/etc`` are created by the first installation, and do not belong t
 prompt whenever both the operator and a release had changed one.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

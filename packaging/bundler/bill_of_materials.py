@@ -1,7 +1,5 @@
 """Writes the CycloneDX bill of materials. cyclonedx-py finds the wheels, and the conda packages are added to them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lists the bundled components in ``COMPONENTS.md``, and collects their licenses."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

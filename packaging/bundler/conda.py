@@ -1,7 +1,5 @@
 """Installs the locked conda-forge packages: Python, OpenSSL, and a compiler for an old glibc."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 All use gzip, which every supported distribution can unpack.
 """
 
-from __future__ import annotations
-
 import platform
 import runpy
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks that the bundle's programs and libraries need nothing from a host but an old glibc."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

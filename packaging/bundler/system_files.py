@@ -1,7 +1,5 @@
 """Assembles what every package installs in ``/usr``: the command, units, man pages, completion and manual."""
 
-from __future__ import annotations
-
 import gzip
 import shutil
 import sys

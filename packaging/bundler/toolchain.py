@@ -1,7 +1,5 @@
 """The Python and the compiler that build the bundle. They are kept between builds."""
 
-from __future__ import annotations
-
 import platform
 from pathlib import Path
 

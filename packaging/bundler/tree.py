@@ -1,7 +1,5 @@
 """Assembles the relocatable directory that every package installs as ``/opt/lictor``."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

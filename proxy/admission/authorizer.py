@@ -1,7 +1,5 @@
 """Authorization of the connections and requests to one service, including audit mode."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Final

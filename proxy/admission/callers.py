@@ -4,8 +4,6 @@ Calls are counted in :class:`PairStats` and :class:`HttpCounters`. This module a
 connection failures, and combines them all when a report is due, so it adds no cost per call.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Applies the ``Connections`` of a ``request-tests`` entry to new and active calls."""
 
-from __future__ import annotations
-
 import math
 import time
 

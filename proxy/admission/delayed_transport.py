@@ -1,7 +1,5 @@
 """Fault injection for a connection to the app: latency, or a black hole."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Responds with 403 to a denied Envoy, which would take a closed connection for a failure of the instance."""
 
-from __future__ import annotations
-
 from proxy.admission.service import AppService
 from proxy.errors import StreamClosed
 from proxy.net.channel import Channel

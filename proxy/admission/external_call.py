@@ -1,7 +1,5 @@
 """One call to an external service that is served as HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy.admission.call import Call, LiveCalls

@@ -1,7 +1,5 @@
 """The HTTP connections from the mesh to one external service, and the router that they share."""
 
-from __future__ import annotations
-
 from proxy.admission.http import AppHttp
 from proxy.clusters.external.cluster import ExternalCluster
 from proxy.clusters.external.connector import ExternalConnector

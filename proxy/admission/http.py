@@ -1,7 +1,5 @@
 """The HTTP connections from the mesh to one service, both HTTP/1.1 and HTTP/2."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from proxy.http.client import Client

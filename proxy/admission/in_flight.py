@@ -1,7 +1,5 @@
 """Finds the calls to a service that have not ended, when a report is due. So it adds no cost per call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from proxy.admission.calls import InboundCalls

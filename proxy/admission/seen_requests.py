@@ -3,8 +3,6 @@
 Recording has a per-request cost, so it is done only if the service's configuration enables it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proxy.authz import Request

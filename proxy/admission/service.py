@@ -1,7 +1,5 @@
 """The inbound side of one service: its authorizer, HTTP pipeline, cluster and counters."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable

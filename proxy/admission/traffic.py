@@ -1,7 +1,5 @@
 """The counters and log lines of the calls that arrive from the mesh for one service."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """JWT claims: lookup by path, comparison with requirements, and formatting as headers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

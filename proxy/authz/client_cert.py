@@ -1,7 +1,5 @@
 """The value of ``X-Forwarded-Client-Cert``, which permissions match on and the app gets. Source: Envoy's format."""
 
-from __future__ import annotations
-
 from raftstate.model.values.identity import Identity, SpiffeId
 
 

@@ -1,7 +1,5 @@
 """Identifies ingress gateways, which are trusted to report their clients' addresses."""
 
-from __future__ import annotations
-
 from proxy.message.headers import Headers
 from raftstate.model.proxy.sidecar import CallerTrust
 from raftstate.model.values.identity import Identity

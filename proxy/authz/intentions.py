@@ -8,8 +8,6 @@ A caller in a federated datacenter is matched by its service's name. A caller in
 intentions that name that peer, and is denied if there is none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 

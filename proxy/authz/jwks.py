@@ -3,12 +3,11 @@
 Sources: RFC 7515 (signatures), RFC 7517 (key sets), RFC 8725 (best practices).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
+lazy import jwt  # it uses 2 MiB
 
 from raftstate.model.values.private_keys import JWK_PRIVATE_MEMBERS
 
@@ -75,8 +74,6 @@ def read_key_set(text: str) -> list[SigningKey]:
 
 
 def _signing_key(member: Any) -> SigningKey | None:
-    import jwt  # imported lazily: it uses 2 MiB
-
     if not isinstance(member, dict) or member.get("use") not in (None, "sig", SPIFFE_USE):
         return None
     public_fields = {name: value for name, value in member.items() if name not in JWK_PRIVATE_MEMBERS}
@@ -102,8 +99,6 @@ def _algorithms(jwk: Any, declared: object) -> tuple[str, ...]:
 
 def claims_of(token: bytes) -> dict[str, Any]:
     """Return a token's claims without verifying its signature. Raises BadSignature if it is malformed."""
-    import jwt
-
     if len(token) > TOKEN_BYTES_MAX:
         raise BadSignature(f"the token is longer than {TOKEN_BYTES_MAX} bytes")
     try:
@@ -115,8 +110,6 @@ def claims_of(token: bytes) -> dict[str, Any]:
 
 def key_id_of(token: bytes) -> str:
     """Return the key ID (``kid``) of a well-formed token, truncated to 200 characters; empty if it has none."""
-    import jwt
-
     return str(jwt.get_unverified_header(token).get("kid") or "")[:200]
 
 
@@ -125,8 +118,6 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
 
     Times, issuer and audience are not checked.
     """
-    import jwt
-
     try:
         header = jwt.get_unverified_header(token)
     except jwt.PyJWTError, ValueError, RecursionError:

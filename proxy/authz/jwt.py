@@ -5,8 +5,6 @@ A verified token is cached until it expires, so further requests with it need no
 Sources: RFC 7519 (claims), RFC 6750 (bearer tokens), Consul's page on the jwt-provider configuration entry.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable, Sequence
 from typing import Any, Final

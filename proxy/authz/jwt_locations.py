@@ -3,8 +3,6 @@
 Source: RFC 6750 (bearer tokens).
 """
 
-from __future__ import annotations
-
 from urllib.parse import unquote_to_bytes
 
 from proxy.authz.request import Request

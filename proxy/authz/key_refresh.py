@@ -5,8 +5,6 @@ a JWT with an unknown key, so the number of waiting requests is limited. If a re
 with that key are rejected immediately for a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from raftstate.model.rows.jwt import SidecarJwtProvider

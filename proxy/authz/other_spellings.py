@@ -5,8 +5,6 @@ The catalog ignores case, so a call to ``billing`` reaches ``Billing``. But ACL 
 grants access only to its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import product
 

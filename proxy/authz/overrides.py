@@ -1,7 +1,5 @@
 """Finds the intentions for instances that contradict the decision for their services. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proxy.authz.intentions import Decision, Policy

@@ -12,8 +12,6 @@ Source: ``Permissions`` of Consul's service-intentions configuration entry. Wher
 - An ``allow`` covers a CONNECT only if it lists that method, because permissions cannot inspect the tunnel.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

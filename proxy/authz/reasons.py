@@ -1,7 +1,5 @@
 """Explains denied calls: in a sentence for people, and as facts for the diagnosis."""
 
-from __future__ import annotations
-
 from msgspec import UNSET
 
 from proxy.authz.intentions import Decision

@@ -1,7 +1,5 @@
 """Sums up what a sidecar decides about all calls from one service or instance to another. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proxy.authz.intentions import Decision

@@ -3,8 +3,6 @@
 A narrower wildcard counts as the ``Destination`` of the hosts under it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from proxy.authz.intentions import Policy, compile_policy

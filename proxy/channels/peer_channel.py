@@ -4,8 +4,6 @@ A connection carries either a multiplexed (mux) session with another Lictor prox
 non-Lictor peer such as Envoy or Consul's built-in proxy.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from proxy.channels.socket_channel import SocketChannel

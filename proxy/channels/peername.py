@@ -1,7 +1,5 @@
 """The remote address of a channel's connection."""
 
-from __future__ import annotations
-
 from proxy.channels.socket_channel import SocketChannel
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Channel

@@ -1,7 +1,5 @@
 """A connection to the local app for one call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -3,8 +3,6 @@
 :mod:`proxy.clusters` explains the states of an instance, and how the modules divide the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from proxy.clusters.balancer_options import DEFAULT_OPTIONS, PEAK_EWMA

@@ -1,7 +1,5 @@
 """The settings of load balancing and outlier detection. Pure."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from proxy.message.local_reply import FAILURES_TO_EJECT

@@ -3,8 +3,6 @@
 Each report takes the counts, so nothing remains of the instances and routes that are gone.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.clusters.balancer import Balancer

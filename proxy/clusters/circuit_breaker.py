@@ -1,7 +1,5 @@
 """Circuit breaking: the limits on a cluster's requests in flight, pending requests and connections. Pure."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from proxy.clusters.cluster import Cluster

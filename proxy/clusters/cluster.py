@@ -3,8 +3,6 @@
 Mux is the protocol that multiplexes connections as streams over one TLS session between two Lictor proxies.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Collection, Iterator

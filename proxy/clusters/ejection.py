@@ -1,7 +1,5 @@
 """Outlier detection: takes an instance out of load balancing for a while, because calls to it fail. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

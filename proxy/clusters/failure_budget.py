@@ -4,8 +4,6 @@ The instances that receive the calls may have no room for them, and a slow respo
 at such an instance adds to a debt, and every call repays a little. The higher the debt, the fewer calls are moved.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 ALLOWED_RATE: Final = 0.005

@@ -4,8 +4,6 @@ An endpoint's key does not include its gateways. They can therefore come and go,
 affecting calls or the balancer's state.
 """
 
-from __future__ import annotations
-
 import random
 import ssl
 import time

@@ -3,8 +3,6 @@
 Between Lictor sidecars, each connection is a stream of a multiplexed TLS session (mux).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from time import monotonic
 from typing import Final

@@ -8,8 +8,6 @@ the service responds as to an ordinary request. A response with ``Content-Length
 declares them in ``Trailer``.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

@@ -4,8 +4,6 @@ All of the app's connections to an upstream share the pool. Each pooled connecti
 multiplexed (mux) session between two Lictor sidecars, or directly over TLS to a non-Lictor peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial

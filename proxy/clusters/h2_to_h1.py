@@ -6,8 +6,6 @@ trailers of chunked messages.
 Sources: RFC 9113, section 8 (connection-specific fields 8.2.2, cookies 8.2.3, requests 8.3.1).
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

@@ -9,8 +9,6 @@ section 3.4). It spreads keys more evenly than the ring, but moves slightly more
 the table moves nearly all keys, so one size serves almost every service.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The instances of one upstream, as the catalog lists them and as this proxy has found them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The cluster of the local app, and the interface that it shares with external services."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Finds an app that is registered at its pod's address, but listens only on loopback because it expects a sidecar."""
 
-from __future__ import annotations
-
 from time import monotonic
 
 from proxy.net.listening import bound_addresses

@@ -1,7 +1,5 @@
 """The cluster behind an upstream: instances of mesh services, reached over mTLS."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from time import monotonic

@@ -1,7 +1,5 @@
 """The load balancing policies: each chooses one of the usable instances for a call. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

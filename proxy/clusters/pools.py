@@ -1,7 +1,5 @@
 """The connection pools of one cluster, for every pair of client and server HTTP versions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -3,8 +3,6 @@
 A probe uses the same path and certificate as a call, but its own connection (`proxy.mux.probes`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -5,8 +5,6 @@ Otherwise the endpoint is *unresponsive*, and load balancers avoid it until a co
 works again in both directions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 

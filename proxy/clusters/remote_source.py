@@ -3,8 +3,6 @@
 Only the source changes. The destination stays on loopback, where no redirect rule or firewall applies.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from time import monotonic

@@ -1,7 +1,5 @@
 """The budget for retries. Pure."""
 
-from __future__ import annotations
-
 from proxy.limits.token_bucket import TokenBucket
 
 

@@ -4,8 +4,6 @@ A path that drops large packets silences a session, and would silence its replac
 in bulk transfers. So they are used only after silence, and are given up if the silent sessions respond after all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from time import monotonic
 

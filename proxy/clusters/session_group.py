@@ -5,8 +5,6 @@ goes to the least busy session, and one that has to share a session causes anoth
 far as :mod:`proxy.clusters.session_policy` allows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from time import monotonic

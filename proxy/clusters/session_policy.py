@@ -9,8 +9,6 @@ replacing  A silent session may be a dead connection, which only a handshake can
            the path has timed out, handshakes that turn out to be useless are rationed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.limits.token_bucket import TokenBucket

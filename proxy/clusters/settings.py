@@ -4,8 +4,6 @@ The upstream's ``config`` in the service registration overrides its routing plan
 overrides the defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 

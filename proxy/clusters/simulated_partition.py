@@ -4,8 +4,6 @@ Sessions fall silent and dials hang, as if the network dropped their packets. Th
 it has to detect the failure and avoid the instances as it would in a real partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain

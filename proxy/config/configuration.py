@@ -4,8 +4,6 @@ An invalid section is logged and fails closed: after an invalid certificate or t
 use, and intentions that cannot be compiled deny everything.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 

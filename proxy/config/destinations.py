@@ -1,7 +1,5 @@
 """Finds the on-demand upstream for an intercepted connection's address or hostname. Pure."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The configuration under which a terminating gateway admits calls to one external service."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proxy.config.configuration import JWT, SELF, Configuration

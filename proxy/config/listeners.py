@@ -4,8 +4,6 @@ On the wire, a sidecar's upstream, a gateway's listener and a mirror target are 
 module tells them apart once, when an update arrives. Pure.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

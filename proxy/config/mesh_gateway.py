@@ -1,7 +1,5 @@
 """The routing table of a mesh gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

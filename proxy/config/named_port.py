@@ -1,7 +1,5 @@
 """The configuration under which a sidecar admits calls to one of its app's other ports."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proxy.config.configuration import SELF, Configuration

@@ -1,7 +1,5 @@
 """Applies the configuration stream to a running proxy, with or without workers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

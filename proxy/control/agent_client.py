@@ -4,8 +4,6 @@ aiohttp is not used, because it would add a quarter to the time of a sidecar's i
 Everything here raises OSError.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ Calls in flight to such an instance continue after a routing change, until the a
 deregistered. A restarted agent does not know these instances, so the sidecar sends it the list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

@@ -5,18 +5,17 @@ no data for it yet, so the last configuration stays in use. A pod's agent also p
 reserve until they are needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.sidecar import SidecarUpdate, SidecarUpstream
 from raftstate.model.proxy.transparent import ON_DEMAND_MAX
+lazy from proxy.runtime.proxy import Proxy
+lazy from proxy.workers.supervisor import WorkerGroup
 
 IDLE_S = 900.0
 """An upstream without connections is dropped after this long."""
@@ -24,9 +23,6 @@ EVICTABLE_S = 60.0
 """At the limit, an upstream that has been idle for this long makes room. Open connections are reported every 30 s."""
 FALLBACK_AFTER_S = 1.0
 """How long the agent has to send an upstream that was dropped earlier, before its old configuration is used."""
-if TYPE_CHECKING:
-    from proxy.runtime.proxy import Proxy
-    from proxy.workers.supervisor import WorkerGroup
 
 
 class OnDemandUpstreams:

@@ -1,7 +1,5 @@
 """The probes that a sidecar sends for ``lictor why``, and the health checks that it runs for the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

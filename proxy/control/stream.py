@@ -3,8 +3,6 @@
 While the agent is unreachable the sidecar keeps its last configuration, so it allows and denies the same calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable

@@ -1,12 +1,9 @@
 """A sidecar's traffic reports to its agent: when the next one is due, and which counters have changed."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, filterfalse, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -25,10 +22,8 @@ from raftstate.model.proxy.traffic import (
 from raftstate.model.proxy.transparent import EgressCounts
 from raftstate.model.values.pod_identity import may_be_mesh_name
 from raftstate.model.wire import to_json
-
-if TYPE_CHECKING:
-    from proxy.runtime.proxy import Proxy
-    from proxy.workers.supervisor import WorkerGroup
+lazy from proxy.runtime.proxy import Proxy
+lazy from proxy.workers.supervisor import WorkerGroup
 
 CALLS_MAX = 1000
 """The maximum number of tapped calls queued for the agent; the oldest are dropped."""

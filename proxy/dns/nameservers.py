@@ -1,7 +1,5 @@
 """The DNS servers of this host or pod."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -7,8 +7,6 @@ A service without an IPv6 address gets an empty response to an AAAA query. musl 
 too. If the agent's DNS port responds with NXDOMAIN, the query is repeated over HTTP with the sidecar's own ACL token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

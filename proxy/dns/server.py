@@ -1,7 +1,5 @@
 """Serves a resolver on UDP and TCP sockets that are already bound."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Coroutine, Sequence

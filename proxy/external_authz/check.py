@@ -1,7 +1,5 @@
 """What the HTTP and gRPC protocols share: the question to a server, and the edits that its approval makes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -6,8 +6,6 @@ Unlike in Envoy, a request header with ``append = true`` is added even if the re
 header is ignored and its ``:path`` is an error, because intentions have authorized the original ones.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -1,7 +1,5 @@
 """The HTTP protocol: the server gets the request without its body, and allows it by responding with 200. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proxy.external_authz.check import Action, Allowed, Check, Denied, joined, unprotected

@@ -1,7 +1,5 @@
 """Reports each finished request to the access log, the span exporter and taps."""
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter

@@ -1,7 +1,5 @@
 """Responds to ACME HTTP-01 challenges (RFC 8555, section 8.3) before any route applies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

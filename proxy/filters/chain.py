@@ -4,8 +4,6 @@ The comment after each filter says where it can run. ``python -m cli.reference``
 the filter's docstring, to ``docs/reference/filters.md``.
 """
 
-from __future__ import annotations
-
 from proxy.filters import (
     access_log,
     acme_challenge,

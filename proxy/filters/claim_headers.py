@@ -4,8 +4,6 @@ A gateway may send the claim headers that it sets itself, because it strips them
 peer's service is never such a gateway, whatever its name.
 """
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter

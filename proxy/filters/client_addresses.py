@@ -1,7 +1,5 @@
 """Rejects ingress clients by their IP address, according to the lists of the listener and of the route."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

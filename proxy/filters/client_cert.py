@@ -3,8 +3,6 @@
 The codecs strip any such header that the caller sends.
 """
 
-from __future__ import annotations
-
 from proxy.authz.client_cert import client_cert_header
 from proxy.filters.context import FilterContext
 from proxy.http.client import Client

@@ -1,7 +1,5 @@
 """Limits each ingress client to a fair share of the requests in flight at a listener."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.filters.context import FilterContext

@@ -3,8 +3,6 @@
 Sources: RFC 9110 (Accept-Encoding 12.5.3, Vary 12.5.5, weak validators 8.8.1), RFC 9111 (no-transform 5.2.2.6).
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from typing import Final

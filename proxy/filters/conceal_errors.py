@@ -1,7 +1,5 @@
 """Keeps the names of services and instances out of the local replies that ingress clients get."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The configuration from which a listener's filters are built."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

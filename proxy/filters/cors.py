@@ -1,7 +1,5 @@
 """CORS at an ingress gateway. It runs before authentication, because preflight requests carry no credentials."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.filters.context import FilterContext

@@ -1,7 +1,5 @@
 """Admits requests without mTLS, but only for the paths that a service exposes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.filters.context import FilterContext

@@ -4,8 +4,6 @@ This is forward authentication for sidecars, with the protocols of Envoy's ``ext
 the request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.authz import Request

@@ -1,7 +1,5 @@
 """Fault injection: delays and errors for some requests, until a set time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

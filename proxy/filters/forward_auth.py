@@ -5,8 +5,6 @@ that Traefik and nginx use. A 2xx response admits the request. A 3xx or 4xx resp
 service can redirect to its login page. Anything else, and every failure, rejects the request.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes

@@ -6,8 +6,6 @@ proxy. The host is normalized before anything is matched, so that the router and
 Sources: RFC 9110 (7.2 Host, 7.4 and 15.5.20 misdirected requests), RFC 9113 (9.1.2).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

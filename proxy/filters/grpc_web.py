@@ -4,8 +4,6 @@ The messages are the same. The trailers go in the last frame of the body, and th
 in base64. Source: the gRPC-Web protocol (``doc/PROTOCOL-WEB.md`` in gRPC's repository).
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode, b64encode

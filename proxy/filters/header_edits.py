@@ -1,7 +1,5 @@
 """Adds, sets and removes the request and response headers that the route specifies."""
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter

@@ -4,8 +4,6 @@ If an intention has L7 permissions, request trailers are dropped, because they a
 If the permissions match on paths, and do not allow every interpretation of one, the normalized path is forwarded.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from proxy.authz import Decision, Request

@@ -3,8 +3,6 @@
 JWTs that intentions require are verified during authorization (:mod:`proxy.filters.intentions`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from proxy.authz.jwt import JwtRejected, JwtVerifier

@@ -1,7 +1,5 @@
 """Pauses a request until the keys of its JWT's provider have been fetched again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The mirrored request is sent after the original has its response, so it can neither delay nor fail the original.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable

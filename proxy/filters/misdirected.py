@@ -4,8 +4,6 @@ A TLS connection belongs to the listener that its SNI selected, and has passed o
 Clients retry a 421 on a new connection (RFC 9110, section 15.5.20).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.filters.context import FilterContext

@@ -1,7 +1,5 @@
 """Replies with a 404 to ingress requests that match no route with a destination."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Rewrites a request's host and path. A path that would traverse out of its new prefix is rejected."""
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange

@@ -1,7 +1,5 @@
 """Applies rate limits (:mod:`proxy.limits.rate_limiter`) to each request."""
 
-from __future__ import annotations
-
 from time import monotonic
 
 from proxy.authz.gateways import TrustedGateways

@@ -1,7 +1,5 @@
 """Redirects ingress clients, as the route specifies."""
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.filters.forwarded_headers import public_host
 from proxy.http.errors import BadRequest

@@ -3,8 +3,6 @@
 Source: the options of the same names in Envoy's HTTP connection manager, which Consul sets.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ same rule and stays inside that rule's prefix. Any other path is normalized, or 
 normalized form.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path, plain_path_length

@@ -1,7 +1,5 @@
 """Session affinity: hashes the request for a hashing load balancer, and sets the affinity cookie."""
 
-from __future__ import annotations
-
 import random
 
 from proxy.filters.context import FilterContext

@@ -1,7 +1,5 @@
 """Distributed tracing: starts a span for the request, and forwards the request as that span's child."""
 
-from __future__ import annotations
-
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter

@@ -4,8 +4,6 @@ A filter sets ``request_transform`` or ``response_transform`` on the exchange, a
 head. The codecs take care of framing, backpressure and fairness.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.message.headers import Field

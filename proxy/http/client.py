@@ -1,7 +1,5 @@
 """What a listener knows about the client of a downstream connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Sources: the Fetch standard (CORS protocol), and the CORS filter of Kubernetes' Gateway API.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

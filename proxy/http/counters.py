@@ -1,7 +1,5 @@
 """Counters of HTTP requests and gRPC calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

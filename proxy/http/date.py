@@ -1,7 +1,5 @@
 """Generates the ``Date`` header for responses that lack one."""
 
-from __future__ import annotations
-
 import time
 from email.utils import formatdate
 

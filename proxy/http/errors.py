@@ -1,7 +1,5 @@
 """Errors of HTTP messages, and the local replies for failed exchanges."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.errors import ProxyError

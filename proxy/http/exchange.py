@@ -1,7 +1,5 @@
 """An exchange: one request and its response, for every HTTP version."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy.authz.request import Request

@@ -1,7 +1,5 @@
 """Counts latencies in the buckets of `raftstate.model.values.latency`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftstate.model.values.latency import COARSE_BUCKETS, FINE_BOUNDS_S, NO_LATENCY, Histogram

@@ -1,7 +1,5 @@
 """The connection manager: shared state and timeouts for the downstream HTTP connections of one listener."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Container

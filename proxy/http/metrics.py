@@ -1,7 +1,5 @@
 """HTTP counters of both directions as Prometheus series."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from proxy.http.counters import HttpCounters

@@ -1,7 +1,5 @@
 """Limits and timeouts of the HTTP proxy."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -11,8 +11,6 @@ Outcome         HTTP                           TCP                        Effect
 A gRPC status counts as its HTTP equivalent (`raftstate.model.values.grpc`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.message.local_reply import MALFORMED

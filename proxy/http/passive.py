@@ -5,8 +5,6 @@ inspected further. Unlike with a declared protocol, a request's duration ends wh
 duration ends with its status.
 """
 
-from __future__ import annotations
-
 import re
 from time import monotonic, time
 from typing import Final

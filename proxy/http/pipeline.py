@@ -3,8 +3,6 @@
 The codecs call the pipeline, which calls the filters. ``docs/architecture.md`` shows the life of a request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

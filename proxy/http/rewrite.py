@@ -1,7 +1,5 @@
 """Replaces the prefix of a request's path. A path that would traverse out of the new prefix is rejected. Pure."""
 
-from __future__ import annotations
-
 from proxy.authz.request import plain_path_length
 from proxy.http.errors import BadRequest
 from proxy.http.route import PrefixRewrite

@@ -1,7 +1,5 @@
 """The settings of the matched route, which the filters and the router apply."""
 
-from __future__ import annotations
-
 from proxy.http.cors import CorsPolicy
 from proxy.http.counters import RouteCounters
 from proxy.message.headers import HeaderNames, Headers, headers_of

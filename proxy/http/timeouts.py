@@ -1,7 +1,5 @@
 """The timeouts of one request, for every HTTP version. Pure: the time is passed in, in seconds."""
 
-from __future__ import annotations
-
 from typing import Final
 
 NEVER: Final = float("inf")

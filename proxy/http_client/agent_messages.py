@@ -1,7 +1,5 @@
 """Encodes a request to an agent and parses its response, without I/O. Commands and sidecars share it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Sends HTTP requests under a `Policy`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

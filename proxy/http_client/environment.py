@@ -1,7 +1,5 @@
 """Chooses a forward proxy from ``HTTPS_PROXY`` and ``NO_PROXY``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 

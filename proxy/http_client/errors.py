@@ -1,7 +1,5 @@
 """The ways in which an outbound HTTP request fails."""
 
-from __future__ import annotations
-
 from proxy.errors import ProxyError
 
 

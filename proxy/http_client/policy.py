@@ -1,7 +1,5 @@
 """The policy for outbound HTTP requests. Each caller states only how it differs from the defaults here."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field

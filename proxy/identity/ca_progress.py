@@ -5,8 +5,6 @@ may only be waiting for the servers, like this proxy. Only the dates of certific
 clock on this host cannot end a session.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 RENEWAL_GRACE_S = 35.0

@@ -1,7 +1,5 @@
 """Helpers for certificate and key files: change detection, and rejection of encrypted keys."""
 
-from __future__ import annotations
-
 import os
 
 

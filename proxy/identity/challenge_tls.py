@@ -4,8 +4,6 @@ The CA offers the protocol ``acme-tls/1``, and gets a certificate that contains 
 protocols are parsed from the ClientHello, because Python does not expose them when the certificate is selected.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 from collections.abc import Iterable

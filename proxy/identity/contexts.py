@@ -9,8 +9,6 @@ During a migration from Consul, listeners also accept TLS 1.2.
 handshakes; existing connections are unaffected.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import ssl

@@ -4,8 +4,6 @@ Unlike in the mesh (:mod:`proxy.identity.contexts`), TLS 1.2 is also accepted, a
 if the listener is configured with client CAs.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import ssl

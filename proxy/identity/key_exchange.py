@@ -1,7 +1,5 @@
 """Restricts the key exchange of a TLS context to the mesh entry's ``ECDHCurves``."""
 
-from __future__ import annotations
-
 import functools
 import ssl
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Settings of a TLS context for which Python has no API, made with OpenSSL's ``SSL_CTX_ctrl``."""
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import ssl

@@ -7,8 +7,6 @@ Sources: SPIFFE X.509-SVID standard, sections 2 to 5 (exactly one URI SAN, no CA
 subject's UID is specific to Lictor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ sender's current chain, and its key's signature over both certificates of the se
 for a certificate that it has presented itself, so a session opened with a forged one cannot borrow a proof.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import cached_property, lru_cache
 from typing import Annotated

@@ -8,8 +8,6 @@ Sources: RFC 8446, sections 2.2, 4.6.1 (lifetime of the keying material) and C.4
 ``docs/design/identity.md`` describes what OpenSSL and Envoy do, and has measurements.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections import OrderedDict

@@ -4,8 +4,6 @@ Python has no API for this, so OpenSSL's ``SSL_CTX_set_tlsext_ticket_keys`` is c
 each context has its own keys and clients fall back to a full handshake.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging

@@ -9,8 +9,6 @@ label.
 Source: SPIFFE Federation standard, section 4.2 (bundles of different trust domains must not be merged).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

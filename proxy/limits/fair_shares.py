@@ -1,7 +1,5 @@
 """Fair sharing of the resources that ingress clients compete for: connections, handshakes, requests in flight."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ To have its share computed, each proxy reports its *demand*: the request rate th
 limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 from math import ceil

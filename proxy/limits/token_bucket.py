@@ -1,7 +1,5 @@
 """A token bucket. Pure: the time is passed in, as monotonic seconds."""
 
-from __future__ import annotations
-
 
 class TokenBucket:
     """Allows ``burst`` events at once, and then ``per_s`` events in each second. It begins full."""

@@ -1,7 +1,5 @@
 """Decides about intercepted connections to addresses outside the mesh: terminating gateway, passthrough or reset."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Exposed paths: requests for them reach the app without mTLS, and all other requests are rejected."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,7 +1,5 @@
 """Limits the number of concurrent handshakes on one gateway port."""
 
-from __future__ import annotations
-
 from proxy.limits.fair_shares import FairShares
 from proxy.net.acceptor import Acceptor
 

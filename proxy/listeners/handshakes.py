@@ -9,8 +9,6 @@ This is no access control: a connection that gets through is served and authoriz
 The IPv4 and IPv6 handshakes of one call share a check, so only the first worker serves the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Connections from the local app to the listener of an HTTP upstream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import monotonic

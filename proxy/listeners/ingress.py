@@ -1,7 +1,5 @@
 """A gateway's listener for clients outside the mesh: connection limits and TLS termination."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import time

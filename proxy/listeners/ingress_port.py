@@ -3,8 +3,6 @@
 accept -> PROXY protocol header (from trusted proxies) -> SNI (if it selects the listener) -> listener
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from itertools import takewhile

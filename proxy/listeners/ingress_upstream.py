@@ -1,7 +1,5 @@
 """The routes of one ingress listener: an upstream whose clients are outside the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The sockets to which firewall rules redirect an app's traffic, and the original destination of a connection."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The listener on which the local app calls one upstream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proxy.listeners.upstream import Upstream

@@ -6,8 +6,6 @@ Mux is the protocol that multiplexes connections as streams over one TLS session
 other peer, each TLS connection carries a single connection to the app: a *call*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

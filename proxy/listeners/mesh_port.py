@@ -1,7 +1,5 @@
 """The socket of the mesh listener, which follows the address in the proxy's registration."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

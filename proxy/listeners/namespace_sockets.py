@@ -1,7 +1,5 @@
 """The ports of declared upstreams, for an app that has its own network namespace."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The mesh port in the IP family that the mesh listener lacks. Redirected plaintext callers of that family use it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any

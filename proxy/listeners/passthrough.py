@@ -1,7 +1,5 @@
 """Relays an intercepted connection to its original destination outside the mesh."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Sequence

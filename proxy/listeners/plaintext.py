@@ -4,8 +4,6 @@ They arrive at the app's registered ports, if the sidecar can listen there, or a
 Their callers have no identity, so intentions do not apply. In strict mode, the rejected callers are counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

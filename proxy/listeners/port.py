@@ -1,7 +1,5 @@
 """A listening socket whose listener can be replaced without refusing a connection."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

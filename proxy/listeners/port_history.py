@@ -4,8 +4,6 @@ The kernel refuses connections to a closed port, so the proxy cannot count the c
 whether the port had traffic instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 

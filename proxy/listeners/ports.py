@@ -1,7 +1,5 @@
 """The ports of local and ingress listeners, kept in sync with the configuration."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds out whether a TCP upstream would accept a connection, before the app's handshake completes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -3,8 +3,6 @@
 The header is consumed. The ClientHello is only peeked at, and stays in the socket for whoever serves the connection.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """An ingress TCP connection whose app learns the client's address from a PROXY protocol header."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proxy.listeners.preread import AcceptedSocket

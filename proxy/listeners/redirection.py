@@ -1,7 +1,5 @@
 """Verifies the rules that redirect traffic to this sidecar. See `raftstate.model.proxy.redirection`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -4,8 +4,6 @@ A connection that is too slow is closed. Under memory pressure, the proxy also c
 client that has the most of them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from itertools import takewhile

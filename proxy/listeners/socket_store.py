@@ -1,7 +1,5 @@
 """Listening sockets that are handed from one process to the next, so that a restart refuses no connections."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import time

@@ -1,7 +1,5 @@
 """Creation of listening sockets."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

@@ -1,7 +1,5 @@
 """Finds calls that wait for a response which used to be prompt. Without a timeout, they never count as failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple

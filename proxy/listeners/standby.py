@@ -4,8 +4,6 @@ During a blue/green deployment, both apps call through the sidecar that has the 
 over as soon as it is free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 

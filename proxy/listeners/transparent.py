@@ -1,7 +1,5 @@
 """The outbound listener of transparent mode, which routes each connection by its original destination."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -3,8 +3,6 @@
 A *call* is the unit of load balancing: a whole TCP connection (:mod:`proxy.router.tcp`), or one HTTP request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Collects a proxy's log lines for its agent, which serves them to ``lictor logs``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Prints untrusted text. Control characters are escaped, so that it cannot control the terminal or forge a line."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The two log formats of agents and proxies: ``key=value`` pairs, and JSON."""
 
-from __future__ import annotations
-
 import json
 import logging
 import traceback

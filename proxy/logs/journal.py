@@ -1,7 +1,5 @@
 """Priorities for lines that go to systemd's journal, as in sd-daemon(3)."""
 
-from __future__ import annotations
-
 import os
 
 CRITICAL = 2

@@ -1,7 +1,5 @@
 """Rate-limited logging of events that a peer or an app can trigger, so that they cannot fill the disk."""
 
-from __future__ import annotations
-
 import logging
 import time
 

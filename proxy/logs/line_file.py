@@ -1,7 +1,5 @@
 """An append-only log file that survives rotation, truncation, and the deletion of the file or its directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

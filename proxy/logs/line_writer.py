@@ -5,8 +5,6 @@ directory. Lines that cannot be written are dropped and counted. When the sink r
 missing lines is written to it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

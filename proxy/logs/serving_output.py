@@ -1,7 +1,5 @@
 """Non-blocking standard output, standard error and logging for long-running processes."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

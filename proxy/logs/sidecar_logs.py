@@ -3,8 +3,6 @@
 A sidecar's tasks, timers and poller all inherit the context of the task that started it.
 """
 
-from __future__ import annotations
-
 import logging
 from contextvars import ContextVar
 

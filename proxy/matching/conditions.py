@@ -4,8 +4,6 @@ A repeated header matches a condition if any of its values does, and an inverted
 inverted condition, a missing header counts as empty. Query parameters are decoded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

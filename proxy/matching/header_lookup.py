@@ -1,7 +1,5 @@
 """The one lookup of a request's headers for routes, permissions and limits. It sees what the app will get. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proxy.message.headers import Headers

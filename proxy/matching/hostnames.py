@@ -1,7 +1,5 @@
 """Selects among the listeners of one port by hostname, as Kubernetes' Gateway API does. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -6,8 +6,6 @@ Conditions compare a path literally, so each interpretation is returned in all i
 percent-encoding the same path.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import parse_qsl

@@ -1,7 +1,5 @@
 """HTTP method override headers, which ask the app to treat a request as having another method. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.message.headers import HeaderNames, Headers

@@ -6,8 +6,6 @@ decode twice, and some tolerate malformed text. A handler that is mounted at a p
 own. Each character of a path here represents one byte.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Regular expression and header value matchers, shared by permissions and routes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from proxy.matching.header_lookup import with_protocol_case

@@ -3,8 +3,6 @@
 It only rules out. The caller still tries the remaining rules in their order, so the first match wins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ It uses mTLS with the gateways' mesh certificates, and carries frames of `TICKET
 tickets and heartbeats (all zeros), and the dialing side echoes the heartbeats, which also keep NAT mappings alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """Connects a mesh gateway to the first of several next hops that accepts."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

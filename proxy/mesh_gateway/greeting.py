@@ -1,7 +1,5 @@
 """Reads how a connection to a mesh gateway starts: with a TLS ClientHello, or with a ticket."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Final

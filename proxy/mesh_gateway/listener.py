@@ -6,8 +6,6 @@ clusters, and servers if peering links use it. Nothing that a client sends is us
 A ClientHello that this gateway is already relaying is dropped, which ends a loop that a wrong address has caused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

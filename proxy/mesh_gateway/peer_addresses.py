@@ -4,8 +4,6 @@ Otherwise a peer could advertise a host in our network, and have our gateway rel
 is a TLS handshake in which the host presents a certificate of that peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Joins two TCP connections, and copies their bytes unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

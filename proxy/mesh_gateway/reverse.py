@@ -5,8 +5,6 @@ a gateway sends a random, single-use ticket over a control connection. The gatew
 ticket, and serves the new connection as if it had accepted it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

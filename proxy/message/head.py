@@ -1,7 +1,5 @@
 """The heads of requests and responses, as filters and the router see them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.message.headers import NO_HEADERS, Headers

@@ -4,8 +4,6 @@ HTTP/1.1 delivers headers as one block of bytes, HTTP/2 as a list of fields. :cl
 they arrived and derives the other on demand, so a header that nobody reads is never turned into objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

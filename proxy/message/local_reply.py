@@ -4,8 +4,6 @@ Each response has an *origin*, a label in metrics and the access log that tells 
 the categories of local replies below.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 from urllib.parse import quote

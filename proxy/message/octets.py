@@ -4,8 +4,6 @@ With ``i64`` offsets mypyc compiles these loops to plain machine code. They then
 line than one call of ``bytes.find`` or of a regular expression.
 """
 
-from __future__ import annotations
-
 from types import FunctionType
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The kernel's TCP statistics, which show a path's rate and losses, and tell a congested path from a silent one."""
 
-from __future__ import annotations
-
 import struct
 import time
 from typing import NamedTuple

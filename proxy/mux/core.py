@@ -8,8 +8,6 @@ an app's connection. A stream pauses that channel as soon as it cannot send ever
 buffered here. Waiting streams are served round robin, after those that have only a small write.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -10,8 +10,6 @@ Windows stay small for nearby peers. On loopback, 512 KiB instead of 2 MiB cut t
 bulk transfer from 7.9 to 1.9 ms, and cost the transfer 8 % more CPU per byte.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

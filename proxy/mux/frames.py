@@ -9,8 +9,6 @@ A DATA payload may be as long as the length field allows and is delivered in pie
 needs no buffer. Every other payload is short, so the parser's buffer is bounded.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

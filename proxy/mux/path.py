@@ -3,8 +3,6 @@
 A slow round trip alone is no evidence: it also results from a lack of CPU, which more sessions would make worse.
 """
 
-from __future__ import annotations
-
 from proxy.mux.congestion import TcpSample
 
 DISTANT_S = 0.01

@@ -6,8 +6,6 @@ that a call would get. With NORMAL, the reason is empty unless the app's respons
 invalid, in which case the reason describes the error. The app never sees a probe.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SUFFIX: Final = ":try"

@@ -4,8 +4,6 @@ A stall is only a suspicion, because the peer may be paused, or the PING may be 
 watchdog therefore reports it and ends nothing. Only the session's keepalive closes a session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

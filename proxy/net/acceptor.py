@@ -1,7 +1,5 @@
 """Accepting connections from a listening socket, in batches of limited size."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

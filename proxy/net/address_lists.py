@@ -1,7 +1,5 @@
 """Allow and deny lists of IP networks. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ transport, uvloop closes the descriptor without detaching it from the socket obj
 same number again, which by then belongs to another file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

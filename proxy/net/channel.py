@@ -6,8 +6,6 @@ the other, with backpressure, half-close and abort propagated. Sockets and mux s
 :class:`ChannelStream` is for code that reads and writes sequentially.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ closed its side too. Ending it sooner is unsafe: the kernel replies to data for 
 drops everything that is still in transit. This module decides how long to wait for a peer that does not close.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """The open file descriptor limit. Each connection needs a descriptor, and the default limit is usually 1,024."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

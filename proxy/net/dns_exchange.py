@@ -1,7 +1,5 @@
 """Sends one DNS query to a server and returns its response (RFC 1035, section 4.2)."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -4,8 +4,6 @@ Compression pointers let each name continue with an earlier one, or with itself.
 not limit the time that it takes to parse.
 """
 
-from __future__ import annotations
-
 from dnslib import RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
 FIELDS_MAX = 1000

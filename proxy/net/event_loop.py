@@ -8,8 +8,6 @@ Only public names of asyncio are overridden. Anything that asyncio schedules in 
 the wait, or interrupts it through asyncio's self-pipe (signals, other threads).
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import selectors

@@ -1,7 +1,5 @@
 """Staggered, parallel connection attempts (RFC 8305), so that an address that drops packets costs only a delay."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ These values only select a connection's handler; authorization depends on the ha
 Source: RFC 8446, sections 4.1.2 and 5.1; RFC 7301, section 3.1; RFC 6066, section 3.
 """
 
-from __future__ import annotations
-
 from proxy.errors import ProxyError
 
 HELLO_BYTES_MAX = 4096

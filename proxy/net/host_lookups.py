@@ -1,7 +1,5 @@
 """The sidecar's own DNS lookups, for connections to addresses that the app has not resolved through it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

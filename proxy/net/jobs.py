@@ -4,8 +4,6 @@ A job handles the errors that it expects, such as an unreachable server. Any oth
 which the supervisor restarts the job or ends the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -7,8 +7,6 @@ first.
 - ``aiohttp.web`` reads the system's table of media types, but Lictor sets every content type itself.
 """
 
-from __future__ import annotations
-
 import mimetypes
 import os
 

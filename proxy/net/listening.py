@@ -1,7 +1,5 @@
 """Lists the TCP listeners in this process's network namespace with sock_diag(7), which needs no privileges."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from ipaddress import IPv6Address, ip_address

@@ -4,8 +4,6 @@ A relay allocates and frees a buffer of up to 256 KiB for each read. By default 
 kernel immediately and fetches zeroed pages for the next read, which takes a third of the CPU of a bulk transfer.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from functools import cache

@@ -14,8 +14,6 @@ counted in advance, and a stream that fills it beyond the limit is dropped.
 An eighth of the limit is divided equally among the sidecars. None of this restricts a sidecar within its reserve.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 BUFFER_BYTES: Final = 512 * 1024 * 1024

@@ -1,10 +1,9 @@
 """Exposes in-memory keys as files, because the ssl module can only load files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+lazy import tempfile  # slow to import, and Linux does not need it
 
 from proxy.net.syscalls import memfd_create
 
@@ -20,8 +19,6 @@ def memory_file(data: bytes) -> Iterator[str]:
         finally:
             os.close(descriptor)
         return
-    import tempfile  # slow to import, and Linux does not need it
-
     with tempfile.TemporaryDirectory() as directory:  # 0700, and mkstemp makes 0600
         descriptor, path = tempfile.mkstemp(dir=directory)
         with os.fdopen(descriptor, "wb") as file:

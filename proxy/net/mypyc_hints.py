@@ -4,8 +4,6 @@ An interpreted subclass of a compiled class may override methods, but not class 
 of its own class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

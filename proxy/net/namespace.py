@@ -8,8 +8,6 @@ greets on the channel once it is in a namespace, and closes it when that namespa
 on SOCK_SEQPACKET sockets. After an upgrade, a new sidecar talks to the old keeper, so messages must stay compatible.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """Lists of the hosts that bypass a forward proxy, as in ``NO_PROXY``. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Describes the errors of sockets and TLS."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Finds an address of this network namespace other than loopback, by asking the kernel for a route."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

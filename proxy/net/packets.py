@@ -1,7 +1,5 @@
 """The IP packets that a namespace's rules log to the sidecar, and those that it sends in return. Pure."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

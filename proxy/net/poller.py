@@ -11,8 +11,6 @@ beside a primary poller, a poller has an epoll instance of its own, nested in th
 Handlers must treat an event as a hint: it may come late, or twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections import deque

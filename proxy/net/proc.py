@@ -1,7 +1,5 @@
 """Reads ``/proc``. Names of processes, paths and interfaces are any bytes, so text is decoded as file names are."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from contextlib import suppress

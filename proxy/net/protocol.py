@@ -4,8 +4,6 @@ A compiled class cannot inherit from asyncio's own base class, and need not: asy
 whatever its class.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from proxy.net.mypyc_hints import mypyc_attr

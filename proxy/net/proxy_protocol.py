@@ -3,8 +3,6 @@
 Source: "The PROXY protocol, Versions 1 & 2" (HAProxy), section 2.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import NamedTuple

@@ -5,8 +5,6 @@ any data as a client error: MariaDB and MySQL block the host after 100 of them (
 log each one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

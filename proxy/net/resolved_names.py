@@ -5,8 +5,6 @@ If an address has no name or several, the SNI or ``Host`` decides. Without eithe
 connection, and never name it in the counts.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterable

@@ -1,11 +1,11 @@
 """Name resolution with TTLs, which the system's resolver does not report."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import Future
 from contextlib import suppress
+
+lazy import pycares  # it costs 4 MiB, and only terminating gateways need it
 
 from proxy.net.tcp import Address
 from raftstate.lookups import TooManyLookups, resolve
@@ -22,8 +22,6 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
 
     Raises :class:`NameNotFound`, or another OSError if the name is invalid or DNS does not respond.
     """
-    import pycares  # imported late: it costs 4 MiB, and only terminating gateways need it
-
     response: Future[pycares.AddrInfoResult] = Future()
 
     def on_result(result: pycares.AddrInfoResult, error: int | None) -> None:

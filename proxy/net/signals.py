@@ -1,7 +1,5 @@
 """The signals that are meant for an app, and that Lictor's processes around it must survive."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Connections for a path that may drop large packets without notice, such as a tunnel with a wrong MTU."""
 
-from __future__ import annotations
-
 import socket
 
 from proxy.net.happy_eyeballs import open_socket

@@ -1,8 +1,7 @@
 """Linux system calls that ``os`` lacks in a Python built for an old glibc, as in the bundle. All raise OSError."""
 
-from __future__ import annotations
-
 import os
+lazy import ctypes
 
 _MFD_CLOEXEC = 1
 _SYS_PIDFD_OPEN = 434
@@ -23,8 +22,6 @@ def pidfd_open(pid: int) -> int:
 
 
 def _call_libc(function: str, *arguments: int | bytes) -> int:
-    import ctypes  # slow to import
-
     result: int = ctypes.CDLL(None, use_errno=True)[function](*arguments)
     if result < 0:
         code = ctypes.get_errno()

@@ -1,7 +1,5 @@
 """Finds the CAs that the host trusts, also for a bundled OpenSSL, which does not know the distribution's paths."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Background tasks: all are started here, so that none is garbage-collected and no failure goes unnoticed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine

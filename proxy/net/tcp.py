@@ -5,8 +5,6 @@ takes one system call. Socket options are skipped if they are inherited from the
 or if a single-request connection does not need them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

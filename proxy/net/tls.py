@@ -8,8 +8,6 @@ They differ from asyncio's in performance and in how they close:
 - Half-close is supported, since in TLS 1.3 a close_notify applies to one direction only (RFC 8446, section 6.1).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence

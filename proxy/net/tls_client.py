@@ -1,7 +1,5 @@
 """TLS client contexts for servers outside the mesh, which verify names and certificates as Go does."""
 
-from __future__ import annotations
-
 import ssl
 
 from proxy.net.memory_file import memory_file

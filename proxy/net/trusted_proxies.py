@@ -6,8 +6,6 @@ reliable. The list is read from the end, up to the first address that is not a t
 Source: RFC 7239, section 5.2.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 

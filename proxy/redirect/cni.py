@@ -4,8 +4,6 @@ It is a chained plugin (https://www.cni.dev/docs/spec/). Nomad passes the ports 
 ``CONSUL_IPTABLES_CONFIG``, so the plugin needs no agent and no token.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

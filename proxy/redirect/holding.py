@@ -1,7 +1,5 @@
 """The rules that hold an app's handshakes ahead of a redirect; see `proxy.listeners.handshakes`. Pure."""
 
-from __future__ import annotations
-
 LOG_GROUP = 1
 RELEASED_MARK = 0x4C494354
 """Marks what the sidecar sends on its raw sockets. The value is one that an app is unlikely to use."""

@@ -1,7 +1,5 @@
 """Installs and removes a sidecar's table, next to those of other sidecars in the same network namespace."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

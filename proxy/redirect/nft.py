@@ -1,7 +1,5 @@
 """Runs ``nft``, in this network namespace or in another one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

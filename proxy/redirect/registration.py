@@ -1,7 +1,5 @@
 """Reads the ports that redirection needs from a sidecar's registration and its configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

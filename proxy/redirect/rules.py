@@ -3,8 +3,6 @@
 Each sidecar has its own table in the ``inet`` family, which covers IPv4 and IPv6. No other table is touched.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator

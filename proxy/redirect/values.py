@@ -1,7 +1,5 @@
 """Parsers for the ports, users and networks that rules refer to. Each raises ValueError with what it expects."""
 
-from __future__ import annotations
-
 import ipaddress
 import pwd
 import re

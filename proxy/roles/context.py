@@ -1,7 +1,5 @@
 """The resources that the roles (sidecar, ingress gateway, terminating gateway) of one process share."""
 
-from __future__ import annotations
-
 from proxy.admission.calls import InboundCalls
 from proxy.admission.service import AppService
 from proxy.admission.traffic import InboundTraffic

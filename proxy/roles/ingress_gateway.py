@@ -3,8 +3,6 @@
 client -> port (PROXY protocol, SNI) -> listener (connection limits, TLS) -> upstream (filters, router) -> cluster
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

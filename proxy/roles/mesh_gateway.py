@@ -4,8 +4,6 @@ Outbound: local sidecar -> gateway -> a gateway of the other cluster
 Inbound:  remote sidecar or gateway -> gateway -> the destination's sidecar
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from proxy.config import configuration as sections

@@ -1,7 +1,5 @@
 """The inbound side of an app's named ports: one admission control, pipeline and cluster for each."""
 
-from __future__ import annotations
-
 from proxy.admission.calls import InboundCalls
 from proxy.admission.service import AppService
 from proxy.clusters.local_app import LocalAppCluster

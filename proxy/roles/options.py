@@ -1,7 +1,5 @@
 """The command-line options of a proxy, and the ports that it binds for them."""
 
-from __future__ import annotations
-
 import errno
 import importlib
 import logging
@@ -19,9 +17,10 @@ from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.net.memory_budget import BUFFER_BYTES
 from proxy.telemetry.otlp_headers import Headers
 from raftstate.model.values.address import LOOPBACK
+lazy from proxy.telemetry.admin import AdminTarget
 
 if TYPE_CHECKING:
-    from proxy.telemetry.admin import AdminServer, AdminTarget
+    from proxy.telemetry.admin import AdminServer
 log = logging.getLogger("lictor.proxy")
 
 OFF = -1

@@ -1,7 +1,5 @@
 """The status of a proxy, as a value that can be merged across roles and worker processes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

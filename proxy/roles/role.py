@@ -1,7 +1,5 @@
 """The interface between a running proxy and its roles: sidecar, ingress gateway and terminating gateway."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 

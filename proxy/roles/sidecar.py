@@ -4,8 +4,6 @@ Outbound: app -> local listener -> upstream (filters, router) -> mesh cluster
 Inbound:  mesh listener -> admission (intentions, filters) -> app
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

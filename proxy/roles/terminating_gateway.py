@@ -4,8 +4,6 @@ A call arrives at the mesh listener and names an external service. It passes tha
 and is then forwarded to its external cluster.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Iterator
 from functools import partial

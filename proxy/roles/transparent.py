@@ -4,8 +4,6 @@ app -> redirect -> transparent listener -> on-demand upstream (filters, router) 
                                         -> passthrough, for destinations outside the mesh
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

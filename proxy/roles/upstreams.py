@@ -1,7 +1,5 @@
 """The upstreams of a proxy: the routes and mesh clusters behind its local and ingress listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable

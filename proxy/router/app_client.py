@@ -1,7 +1,5 @@
 """A client whose requests go to the app behind this proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from proxy.http.client import Client

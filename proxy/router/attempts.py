@@ -8,8 +8,6 @@ Unprocessed requests are exempt from it, because hundreds may be in flight to an
 The methods that handle a failure return the client's reply, or None if the request is to be retried.
 """
 
-from __future__ import annotations
-
 from asyncio import Task, TimerHandle
 from collections.abc import Callable
 from random import random

@@ -4,8 +4,6 @@ Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, t
 instead of getting a 503, so that the caller's sidecar can try another gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from proxy.clusters.balancer import Instance, Key

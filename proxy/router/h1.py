@@ -3,8 +3,6 @@
 :mod:`proxy.router.attempts` makes the decisions; this module moves the request between connections.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.clusters.balancer import Instance, Key

@@ -1,7 +1,5 @@
 """Forwards HTTP/1.1 requests to the app behind this proxy, on one app connection per client connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy.errors import ProxyError

@@ -4,8 +4,6 @@
 not processed (RFC 9113, sections 6.8 and 8.7) and cannot be replayed is reset with REFUSED_STREAM.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 
 from h2.errors import ErrorCodes

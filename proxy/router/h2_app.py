@@ -1,7 +1,5 @@
 """Forwards HTTP/2 requests to the app behind this proxy, on connections that belong to the client's connection."""
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 from typing import Final

@@ -1,7 +1,5 @@
 """A client outside the mesh, connected to an ingress gateway."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel

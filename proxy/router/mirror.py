@@ -4,8 +4,6 @@ A mirrored request is sent through the target's upstream like any client request
 to it. It uses the target's HTTP version.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from time import monotonic

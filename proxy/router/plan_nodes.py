@@ -3,8 +3,6 @@
 Each node is compiled once, when it is first needed, however many routes lead to it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Hashes of requests and connections, for hash-based load balancing and sticky splits. Pure."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Sequence

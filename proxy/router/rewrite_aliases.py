@@ -4,8 +4,6 @@ If ``/api`` is stripped, ``/api/admin`` is an alias of ``/apiadmin`` and of ``/a
 the rewritten path, so it does not matter which rule holds a rewrite.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proxy.http.rewrite import regular_path, rewrite_target

@@ -4,8 +4,6 @@ Sources: Consul's service-router, service-splitter and service-resolver; for any
 Envoy's behavior as Consul configures it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, Protocol
 

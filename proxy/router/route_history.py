@@ -9,8 +9,6 @@ its routes.
 Pure: the time is passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property

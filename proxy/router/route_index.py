@@ -4,8 +4,6 @@ Lookup time does not depend on the number of hosts, exact paths or prefixes. Reg
 pass, and only matches with the same path are tried in turn. When a route changes, only that route is reindexed.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter, neg

@@ -1,7 +1,5 @@
 """The router of one upstream: its routes, cluster, connection pools and circuit breakers."""
 
-from __future__ import annotations
-
 from time import monotonic
 
 from proxy.clusters.circuit_breaker import CircuitBreaker

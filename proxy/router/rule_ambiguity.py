@@ -1,7 +1,5 @@
 """Checks that a path selects the same rule, however an app interprets it. Pure."""
 
-from __future__ import annotations
-
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, other_interpretations
 from proxy.matching.path_interpretations import escapes_prefix

@@ -4,8 +4,6 @@ A subrequest skips the filters, but is routed like a client's request: the servi
 connection pools and intentions all apply to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

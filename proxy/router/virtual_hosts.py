@@ -3,8 +3,6 @@
 On a plaintext port, each request's ``Host`` selects the listener, and with it the pipeline and the router.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.http.client import Client

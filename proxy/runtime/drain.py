@@ -1,7 +1,5 @@
 """Graceful shutdown: the order in which a proxy stops accepting calls."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The metrics of a proxy process that are computed when they are scraped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -1,13 +1,10 @@
 """The sockets of transparent mode and the DNS resolver, which a sidecar has once, however many workers it runs."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -22,9 +19,8 @@ from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.proxy.observations import ProxyObservations, merged_observations
 from raftstate.model.proxy.transparent import DNS_PORT_KEY, DnsMessage
 from raftstate.model.values.address import LOOPBACK
-
-if TYPE_CHECKING:
-    from proxy.dns.server import DnsServer
+lazy from proxy.dns.resolver import Resolver
+lazy from proxy.dns.server import DnsServer
 
 log = logging.getLogger("lictor.proxy")
 
@@ -84,9 +80,6 @@ class Interception:
         if self._binds and (ports != self._ports or self.error):
             self._bind(*ports)
         if settings.outbound_port and self.sockets.dns and self._dns is None:
-            from proxy.dns.resolver import Resolver  # imported late: most sidecars do not need dnslib
-            from proxy.dns.server import DnsServer
-
             resolver = Resolver(self._config, self._remember, query_agent=self._query_agent, failing=self._unresolved)
             resolver.serves_ipv6 = any(
                 (sock.family, sock.type) == (socket.AF_INET6, socket.SOCK_STREAM) for sock in self.sockets.listeners

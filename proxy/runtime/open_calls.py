@@ -1,7 +1,5 @@
 """Counts the inbound calls that one process has open. This visits every connection, so it runs only on request."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from proxy.admission.calls import InboundCalls

@@ -1,7 +1,5 @@
 """The roles of one process (sidecar and gateways), and the order of updating them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from operator import attrgetter

@@ -4,8 +4,6 @@ It is off by default. Logging must not delay a call, so lines are buffered in a 
 dropped and counted.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

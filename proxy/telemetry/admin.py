@@ -3,8 +3,6 @@
 GET /ready, /stats, /metrics, /config_dump, /clusters; POST /drain[?timeout_s=N].
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

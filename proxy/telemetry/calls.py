@@ -1,11 +1,9 @@
 """Reports each finished connection or request to the access log, the span exporter and ``lictor tap``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from proxy.config.configuration import Configuration
 from proxy.errors import ProxyError
@@ -16,9 +14,7 @@ from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.tap import CallTap, OnCall
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.proxy.traffic import Tap
-
-if TYPE_CHECKING:
-    from proxy.telemetry.span_export import SpanExporter
+lazy from proxy.telemetry.span_export import SpanExporter
 
 log = logging.getLogger("lictor.proxy")
 
@@ -59,8 +55,6 @@ class CallTelemetry:
             except OSError as error:
                 raise ProxyError(f"cannot write the access log {options.access_log}: {error.strerror}") from error
         if options.otlp_endpoint:
-            from proxy.telemetry.span_export import SpanExporter  # imported late: it needs aiohttp
-
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
         self.outbound: Observer | None = None

@@ -4,8 +4,6 @@ A stream or a long poll waits until its client leaves, which is no failure. The 
 request that usually completes.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from proxy.message.head import RequestHead

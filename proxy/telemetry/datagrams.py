@@ -1,7 +1,5 @@
 """Counts the UDP datagrams that an app in a private namespace sends to where nothing receives them."""
 
-from __future__ import annotations
-
 import logging
 import time
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The port numbers at which a transparent app dials services, for ``lictor status``. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 

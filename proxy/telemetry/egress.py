@@ -1,7 +1,5 @@
 """Counts the connections with which an app in transparent mode leaves the mesh, by host and port."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tracks the names and addresses for which every recent attempt has failed. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from raftstate.model.proxy.observations import ERROR_CHARS, TARGET_CHARS, TARGETS_MAX, FailureStreak
 
 CURRENT_S = 20.0

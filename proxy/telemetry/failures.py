@@ -4,8 +4,6 @@ Successful calls are not recorded, so they cost nothing. Instead, each method is
 far, from which the failure rate is derived.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The metrics of background jobs, which are the same for nodes and proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.net.jobs import Supervisor

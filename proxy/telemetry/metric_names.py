@@ -5,8 +5,6 @@ have the labels ``direction``, ``source`` and ``destination``; ``direction`` is 
 sidecar and ``outbound`` at the caller's.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.logs.line_writer import DROPPED

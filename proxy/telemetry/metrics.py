@@ -1,7 +1,5 @@
 """Proxy metrics: plain integers, rendered on request."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 

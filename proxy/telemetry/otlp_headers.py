@@ -5,8 +5,6 @@ pairs, percent-encoded. An unencoded value (``Bearer abc``) is used verbatim, as
 expect it to work.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from urllib.parse import unquote

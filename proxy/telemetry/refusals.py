@@ -4,8 +4,6 @@ No other proxy sees these calls, so this one reports them. Calls that the destin
 there.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from proxy.message.local_reply import RATE_LIMIT, LocalReply

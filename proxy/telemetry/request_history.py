@@ -16,8 +16,6 @@ other methods, if a client with the same credentials and user agent has succeede
 Pure: the time is passed in.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from proxy.message.head import RequestHead

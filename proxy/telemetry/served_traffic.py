@@ -4,8 +4,6 @@ Scanners cause the same failures at any public port, and at an idle listener the
 are suspected only if the failures take the place of successful traffic. Pure: the time is passed in.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftstate.model.proxy.observations import REGRESSION_S

@@ -4,8 +4,6 @@ The client of a protocol in which the server speaks first, such as MySQL, waits 
 that connect in advance, and therefore nothing is reported once the app has sent a byte.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from proxy.telemetry.failures import FailureLog

@@ -6,8 +6,6 @@ in the queue, or are not accepted in time, are dropped and counted by reason.
 Source: OpenTelemetry protocol 1.x, "OTLP/HTTP": retryable responses, ``Retry-After``, partial success.
 """
 
-from __future__ import annotations
-
 import asyncio
 import email.utils
 import logging

@@ -6,8 +6,6 @@ Sources: OpenTelemetry's semantic conventions 1.45 for HTTP spans and for gRPC (
 method names, status names), and OTLP (hexadecimal IDs, 64-bit numbers as strings).
 """
 
-from __future__ import annotations
-
 import functools
 import re
 

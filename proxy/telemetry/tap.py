@@ -1,7 +1,5 @@
 """Streams finished connections and requests to ``lictor tap``. It is installed only while that command runs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

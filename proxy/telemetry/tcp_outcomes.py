@@ -4,8 +4,6 @@ The proxy does not know the application's protocol, and each of these outcomes i
 reported only where they replace successful calls (`FailureStreak.is_unusual`).
 """
 
-from __future__ import annotations
-
 import struct
 from enum import Enum, auto
 from typing import NamedTuple

@@ -7,8 +7,6 @@ Source: W3C Trace Context, levels 1 and 2 (https://www.w3.org/TR/trace-context-2
 passed in.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """The counters and log lines of one upstream."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

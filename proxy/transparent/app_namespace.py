@@ -1,7 +1,5 @@
 """The app's network namespace, as the sidecar's main process sees it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The root exception of this package."""
 
-from __future__ import annotations
-
 from raftstate.user_errors import UserFacingError
 
 

@@ -1,7 +1,5 @@
 """What the keeper opens and looks up in a namespace for the sidecar: the packet log, and the app's listeners."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -9,8 +9,6 @@ A process cannot leave a user namespace. So for a container, the keeper stays ou
 start of the container.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts the namespace keeper (:mod:`proxy.transparent.keeper`)."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

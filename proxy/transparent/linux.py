@@ -1,7 +1,5 @@
 """The Linux system calls for namespaces and capabilities that Python does not wrap. All raise OSError."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

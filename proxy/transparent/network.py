@@ -1,7 +1,5 @@
 """Configures the network namespace of this process: loopback, routes and redirect rules."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

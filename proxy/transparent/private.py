@@ -1,7 +1,5 @@
 """The namespaces of ``-transparent``: creating them, starting the app in them, and ending what runs in them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Watches the process that owns a network namespace."""
 
-from __future__ import annotations
-
 import errno
 import os
 

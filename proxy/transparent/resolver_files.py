@@ -1,7 +1,5 @@
 """Makes the sidecar the app's only resolver, by mounts in a private mount namespace."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

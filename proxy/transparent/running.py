@@ -1,7 +1,5 @@
 """Finds the private namespaces on this host, by the command lines of their keepers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

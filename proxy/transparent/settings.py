@@ -1,7 +1,5 @@
 """Which network namespace an app runs in, and which ports of the host it may reach."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

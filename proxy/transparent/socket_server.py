@@ -1,7 +1,5 @@
 """The keeper's side of :mod:`proxy.net.namespace`: creates sockets in its namespace for the sidecar's processes."""
 
-from __future__ import annotations
-
 import errno
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """Existing network namespaces that a sidecar attaches to: a container's, or the one at a path."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -5,8 +5,6 @@ connection tracking, which the kernel would apply to every packet in the namespa
 because the namespace has no other interface, and the app has no capability to add one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from ipaddress import IPv4Address, IPv6Address
 

@@ -1,7 +1,5 @@
 """Relays a UDP port of the app's loopback to the host's loopback, for ``-pass PORT/udp``."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The app's user namespace: which IDs exist in it, and which capabilities the app has."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ After a package upgrade, a running parent starts workers of the new release. So 
 new fields have defaults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from typing import Any

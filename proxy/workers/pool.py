@@ -1,7 +1,5 @@
 """Keeps a fixed number of worker processes running."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

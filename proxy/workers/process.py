@@ -1,7 +1,5 @@
 """The parent's handle on one worker process: startup, messages and exit."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Collects and merges the reports of a proxy's workers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The parent keeps all of them open, so that connections queued for a worker that 
 That includes the ports that workers open when they are configured, such as a gateway's, so a reload passes those on.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from urllib.parse import unquote

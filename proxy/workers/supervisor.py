@@ -4,14 +4,11 @@ The parent follows the configuration stream, serves the admin endpoint and super
 traffic. Limits, connections and ejections are per worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -38,9 +35,7 @@ from raftstate.model.proxy.request_limits import Demand
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.proxy.sidecar_changes import DeltaEncoder
 from raftstate.model.proxy.traffic import Tap
-
-if TYPE_CHECKING:
-    from proxy.telemetry.admin import AdminServer
+lazy from proxy.telemetry.admin import AdminServer
 
 log = logging.getLogger("lictor.proxy")
 

@@ -4,8 +4,6 @@ The parent starts it as ``python -m proxy.workers.worker FD``, where FD is the w
 worker exits when the other end is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -5,8 +5,6 @@ same name, ``deny`` wins, then the highest access. An exact-name rule then appli
 the default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.acl.rules import (

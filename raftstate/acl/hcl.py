@@ -8,8 +8,6 @@ and building its tables would take 100 ms. This grammar needs neither:
     value = string | heredoc | word | number | body | "[" [value ("," value)* [","]] "]"
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -4,8 +4,6 @@ The ends of heredocs and of strings with escapes are searched for, because a pat
 every character that it matches.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import textwrap

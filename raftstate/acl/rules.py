@@ -4,8 +4,6 @@ Source: Consul's "ACL rules" reference. Both HCL and JSON are accepted. Anything
 skipped, because a rule that silently does nothing is a security hole or a lockout.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Source: Consul's "ACL policies" and "ACL roles" (what a service or node identity
 policies (``agent/structs/acl_templated_policy.go`` and the policies beside it).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Configuration entries: their schemas, their validation, and their compilation into discovery chains. Pure."""
 
-from __future__ import annotations
-
 from raftstate.entries.affected import combined_problem
 from raftstate.entries.checks import INTENTIONS, check_entry, check_intentions, check_new_entry
 from raftstate.entries.compiler import Lookup, compile_plan

@@ -1,7 +1,5 @@
 """Finds the services whose plans (discovery chains) a change affects, and checks that they still compile. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

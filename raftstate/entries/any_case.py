@@ -1,7 +1,5 @@
 """Finds a service's entries under any spelling of its name, in clusters with the default `NAMES_IGNORE_CASE`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """The status of ``acme-certificate`` entries, as shown to users. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime

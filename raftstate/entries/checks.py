@@ -6,8 +6,6 @@ not have is rejected, because it is most likely misspelled.
 Source: Consul's pages on the configuration entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

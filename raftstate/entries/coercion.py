@@ -6,8 +6,6 @@ well as a single value in place of a list. Replicas never coerce: stored entries
 Source: mapstructure's ``WeaklyTypedInput``, which Consul's ``structs.DecodeConfigEntry`` uses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

@@ -10,8 +10,6 @@ none do. Unlike in Consul, a ``tcp`` service may have a splitter, which splits c
 The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

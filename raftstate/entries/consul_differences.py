@@ -1,7 +1,5 @@
 """Finds the requests that a set of ``http-route`` entries routes differently from Consul. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import islice, product
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the rules that mean something else in Consul, with the edit that gives Consul's behavior. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any

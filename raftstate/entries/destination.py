@@ -1,7 +1,5 @@
 """``Destination`` in ``service-defaults``: the address of an external service that is not registered. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

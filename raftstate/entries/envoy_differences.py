@@ -3,8 +3,6 @@
 The manual's list is generated from this table, and the comparison of the two proxies excuses nothing else.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 

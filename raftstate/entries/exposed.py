@@ -1,7 +1,5 @@
 """``Expose`` in service-defaults and proxy-defaults: the paths that sidecars serve without mTLS. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: Consul's reference of the external authorization extension.
 """
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 from typing import Any

@@ -3,8 +3,6 @@
 The entries' schemas leave the list untyped, because replicas must accept the empty items that older releases stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any

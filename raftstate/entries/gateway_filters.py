@@ -1,7 +1,5 @@
 """``ClientAddresses``, ``ForwardAuth`` and ``Compression`` in gateway entries: schemas and validation. Pure."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

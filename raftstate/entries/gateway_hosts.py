@@ -1,7 +1,5 @@
 """The hostnames in the mesh certificate of an ``api-gateway`` with ``TLS.Enabled``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which routes are attached to a gateway's listener, and for which hosts. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

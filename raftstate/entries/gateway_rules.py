@@ -4,8 +4,6 @@ A compiled rule refers to services by name and does not depend on their entries,
 does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

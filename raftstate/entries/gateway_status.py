@@ -1,7 +1,5 @@
 """The ``Status`` of gateways and routes: which routes are bound, and any errors. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validation of the HTTP settings in configuration entries: matches, header changes, retries and redirects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

@@ -3,8 +3,6 @@
 Gateways see only the translation. Each listener is named after its port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ingress paths through which external clients reach services: gateway, listener and route. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Validation of the ``JWT`` requirements in configuration entries."""
 
-from __future__ import annotations
-
 from raftstate.entries.schema import Problems, count_problems
 from raftstate.model.rows.intention import ALLOW
 from raftstate.model.rows.jwt import JwtRequirement

@@ -4,8 +4,6 @@ Only the fields in `SECRET_FIELDS` may hold a private key, and they are sealed (
 A key that was pasted into a certificate field is removed from it. A key in any other field is rejected.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ each hostname, each rule and each service's plan once, so its size is the sum of
 services are compiled separately and cached, so a change compiles only the entry that changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Protocol
 

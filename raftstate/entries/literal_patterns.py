@@ -4,8 +4,6 @@ Such a path is valid, and every write warns of it. In a denial, a star opens acc
 also refuse one that the stored intention lacks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from itertools import islice

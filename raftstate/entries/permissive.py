@@ -1,7 +1,5 @@
 """``MutualTLSMode`` of ``service-defaults`` and ``proxy-defaults``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

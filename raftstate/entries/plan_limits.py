@@ -8,8 +8,6 @@ Like those of `raftstate.entries.entry_limits`, these limits are checked when a 
 already too large is exempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The port names that intentions and configuration entries use, and those of them that nothing declares. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Which entries are checked in less time than it takes to hand them to a thread. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Source: Consul's ``structs.RateLimits``. The first route that matches a request overrides the top-level limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The certificates and JWT providers that entries and intentions refer to. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

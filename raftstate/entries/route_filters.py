@@ -1,7 +1,5 @@
 """The schemas and validation of the CORS, mirror and path settings of an ``http-route``."""
 
-from __future__ import annotations
-
 import re
 
 from raftstate.entries.http_validation import TOKEN, rewrite_path_problems

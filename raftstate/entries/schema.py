@@ -1,7 +1,5 @@
 """Base classes and validation helpers for the schemas of configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Normalizes the keys of configuration entries to the spelling of Consul's API."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache, reduce

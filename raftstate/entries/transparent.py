@@ -1,7 +1,5 @@
 """``Mode`` and ``TransparentProxy`` in service-defaults and proxy-defaults. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ value is rejected, or gets a warning (`IGNORED_FIELDS`), so that a setting never
 Only user input is checked. Replicas skip the check, so that they apply whatever an older release accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

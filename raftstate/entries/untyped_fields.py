@@ -1,7 +1,5 @@
 """Validates the fields that an entry's schema leaves untyped, because older releases stored them unchecked. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Circuit breakers and passive health checks, in ``service-defaults`` and in the entries of gateways. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validates a configuration entry by visiting each of its *parts*: the entry itself and the structs nested in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

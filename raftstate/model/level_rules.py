@@ -5,8 +5,6 @@ outcome, add a rule for the newest level here, and keep the former outcome in th
 A rule never changes once it is released. `raftstate.model.levels` explains levels, and how new data declares one.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Annotated, NamedTuple, get_type_hints
 

@@ -34,8 +34,6 @@ Once `OLDEST_LEVEL` has reached a declaration, delete it from commands and entri
 stay, because digests and the replay of old logs read them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Any

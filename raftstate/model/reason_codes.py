@@ -3,8 +3,6 @@
 Every HTTP error response and every RPC error carries one. ``docs/reference/http-api.md`` describes them.
 """
 
-from __future__ import annotations
-
 import re
 
 REASON_HEADER = "X-Lictor-Reason"

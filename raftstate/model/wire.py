@@ -4,8 +4,6 @@ Field names are snake_case in Python and use Consul's spelling on the wire (``se
 Decoding turns network input into typed values, and raises :class:`msgspec.ValidationError` naming the invalid field.
 """
 
-from __future__ import annotations
-
 import operator
 from functools import cache
 from typing import Any, TypeForm

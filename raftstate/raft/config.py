@@ -1,7 +1,5 @@
 """Timings and limits of the Raft core."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """Cluster configuration that is stored in Raft log entries: the membership or the cluster ID."""
 
-from __future__ import annotations
-
 
 class LogSetting[T]:
     """The values of one setting, by the index of the entry that set them.

@@ -4,8 +4,6 @@ A membership entry holds the whole membership rather than a change, so undoing a
 to the previous entry. It takes effect as soon as it is in the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

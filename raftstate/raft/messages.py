@@ -7,8 +7,6 @@ Names and meanings follow the Raft paper (Ongaro, Ousterhout 2014), Ongaro's the
 and 3.10 (TimeoutNow).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -4,8 +4,6 @@ A *round* is a number that the leader includes in its messages and followers ech
 seen this leader at some time after the leader began round r. Many reads share one round.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

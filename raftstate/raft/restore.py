@@ -10,8 +10,6 @@ Indexes must never decrease, but the restored rows carry the backup's indexes, w
 From then on, the state machine's index is the log index plus `StateMachine.offset`, which is part of its state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

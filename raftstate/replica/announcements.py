@@ -1,7 +1,5 @@
 """Notifies other components of changes in a Raft core."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Backups: writing the state as a checksummed stream, and restoring it through the log (`raftstate.raft.restore`)."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Conditions on a replica's state that tasks wait for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Membership changes and leadership transfers, each awaited until it has taken effect."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Writes of one server whose outcome is not known yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Read barriers, which wait until a server's state satisfies a read's consistency mode."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It runs RaftCore, Journal, SnapshotStore, StateMachine and Watches on asyncio. I
 that is not the leader raises NotLeader, and `node` forwards to the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Salvage: what is still readable in a damaged Raft directory, for an operator who accepts the loss of the rest."""
 
-from __future__ import annotations
-
 import os.path
 
 from raftstate.errors import SnapshotDamaged, StateMissing

@@ -1,7 +1,5 @@
 """A replica's snapshots: when to take one, loading one at startup, and installing one from the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable, Coroutine, Iterable

@@ -4,8 +4,6 @@ The event loop leaves a new plan in each heartbeat interval, and the thread carr
 time. They share nothing else. The thread needs the GIL, so a long call that holds it counts as a freeze.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """State on the disk of a stopped server, read from its snapshot and log."""
 
-from __future__ import annotations
-
 import os.path
 import time
 from collections.abc import Iterator

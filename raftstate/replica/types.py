@@ -1,7 +1,5 @@
 """Interfaces that a Replica uses, and the values it returns."""
 
-from __future__ import annotations
-
 from typing import Literal, Protocol
 
 import msgspec

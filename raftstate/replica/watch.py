@@ -7,15 +7,11 @@ Everything here runs on the event loop, so no change is missed between reading t
 as there is no ``await`` between them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from raftstate.state.changes import WatchKey
+lazy from raftstate.state.changes import WatchKey
 
 Waiter = asyncio.Future[bool]
 CONDITION_DELAY_S = 0.1

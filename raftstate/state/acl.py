@@ -4,8 +4,6 @@ Built-in objects are not stored: the policies ``global-management`` and ``builti
 anonymous token until it is changed. References to a deleted role or policy remain, and are ignored.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

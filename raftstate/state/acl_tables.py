@@ -1,7 +1,5 @@
 """ACL tables: tokens, roles and policies, indexed by ID, name and secret."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token

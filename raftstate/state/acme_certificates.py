@@ -1,7 +1,5 @@
 """Commands and queries for ACME certificates and accounts. Only servers write them and read their keys."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.acme import AcmeAccount, AcmeCertificate

@@ -3,8 +3,6 @@
 The state machine only stores methods and rules. The server that handles a login evaluates them.
 """
 
-from __future__ import annotations
-
 import re
 
 from raftstate.model.rows.auth_method import BIND_TYPES, GLOBAL, AuthMethod, BindingRule

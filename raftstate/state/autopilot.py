@@ -1,7 +1,5 @@
 """Autopilot settings: one row, or none while the defaults apply."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX, AutopilotConfig
 from raftstate.state.commands import SetAutopilot
 from raftstate.state.names import require_text

@@ -4,8 +4,6 @@ A restore notes that in the output of their ``serfHealth`` checks, where every l
 the note. `node.server.duties.rebuild_grace` decides for how long such an agent stays passing.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.catalog import ALIVE_OUTPUT, AWAITED_OUTPUT, PASSING, SERF_HEALTH, is_awaited

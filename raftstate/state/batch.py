@@ -1,7 +1,5 @@
 """Batches: atomic changes to intentions, configuration entries, keys, policies and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Stores canary rollouts, each together with its entries. The leader makes all decisions: see
 `node.server.traffic.canary`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.canary import Canary

@@ -4,8 +4,6 @@ Source: Consul's ``/v1/catalog/register`` and ``deregister``. A write that chang
 unchanged and wakes no watcher. To *touch* a watch key is to mark it as changed, which wakes its watchers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Catalog and health queries. Lists are ordered by ID, then node, so that equal states give equal results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import starmap

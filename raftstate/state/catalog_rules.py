@@ -1,7 +1,5 @@
 """What the catalog accepts. Files and migrations are checked by the same rules before anything is written. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

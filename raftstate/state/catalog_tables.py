@@ -1,7 +1,5 @@
 """Catalog tables, indexed so that a query reads only the rows that it returns."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

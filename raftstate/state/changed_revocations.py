@@ -1,7 +1,5 @@
 """The recent changes to the lists of revocations, so that a view's update costs the same however long they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -8,8 +8,6 @@ A key with a service's or node's name is stored as that name is spelled. Queries
 is the highest of all spellings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftstate.model.values.name_case import name_key

@@ -1,7 +1,5 @@
 """The state of the key ring: its table, its command, and what a snapshot restore keeps of it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState

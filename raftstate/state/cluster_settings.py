@@ -1,7 +1,5 @@
 """The node settings that the cluster owns. A setting has a row once it has been changed."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.cluster_settings import ClusterSetting, ClusterSettings
 from raftstate.model.rows.new_defaults import CLUSTER_SETTINGS
 from raftstate.state import new_defaults

@@ -1,7 +1,5 @@
 """The node names that a user has written into a command, or into an operation of a transaction. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

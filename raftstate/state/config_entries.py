@@ -3,8 +3,6 @@
 ``service-intentions`` has its own module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

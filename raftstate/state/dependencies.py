@@ -3,19 +3,14 @@
 The handler reads those after the query. A node's reads never go back in time, so no row is older than the index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY
 from raftstate.state.linked_trust import LINKED_TRUST
 from raftstate.state.result import ReadResult
-
-if TYPE_CHECKING:
-    from raftstate.state.store import Store
+lazy from raftstate.state.store import Store
 
 DEPENDS_ON = "depends_on"
 """The parameter. Its value is a list of keys of `TABLES`."""

@@ -1,7 +1,5 @@
 """A digest of the whole state. Equal content gives equal digests, regardless of insertion order."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -5,8 +5,6 @@ from before the rule ``entry_owns_jwt_and_meta``, and those that were created wi
 the ``Meta`` of their first source, which is recorded as soon as a change of the sources would alter it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

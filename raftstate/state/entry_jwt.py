@@ -5,8 +5,6 @@ the requirement that applies to a source without a ``JWT`` of its own. `raftstat
 entry keeps when its sources change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import ClassVar
 

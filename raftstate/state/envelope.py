@@ -1,7 +1,5 @@
 """The envelope in which a command is stored in the log, and the limits on its content."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from hashlib import blake2b

@@ -3,8 +3,6 @@
 Service names are compared without regard to case, as in the catalog.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ They are internal KV entries, which servers of every release can store. Each rec
 repairs the entry that held the key.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.model.rows.exposed_key import INTENTION, ExposedKey

@@ -1,7 +1,5 @@
 """Queries that link terminating gateways and external services, in both directions."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 import msgspec

@@ -4,8 +4,6 @@ Other datacenters share this state, so one of them cannot roll it back alone. A 
 ID of the cluster that took it, and would be useless in a rebuilt one.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.state.linked_trust import LINKED_REVOCATIONS, LINKED_TRUST, LinkedTrusts

@@ -1,7 +1,5 @@
 """The limits on free-form values, such as a proxy's ``Config``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 Freeing a million rows at once, in any thread, holds the GIL and so blocks the event loop for much of a second.
 """
 
-from __future__ import annotations
-
 from raftstate.state.store import Store
 
 SLICE_ROWS = 2_000

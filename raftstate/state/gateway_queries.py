@@ -1,7 +1,5 @@
 """The services behind a gateway, and the ingress gateways in front of a service."""
 
-from __future__ import annotations
-
 from raftstate.entries.affected import Entries
 from raftstate.entries.gateway_status import external_rows, ingress_rows, services_behind
 from raftstate.entries.ingress import INGRESS, wildcard_ports

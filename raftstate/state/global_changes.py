@@ -1,7 +1,5 @@
 """Tracks recently changed global objects, so that replicating a change does not require reading all of them."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import takewhile
 

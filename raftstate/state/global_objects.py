@@ -4,8 +4,6 @@ These are policies, roles, tokens that are not local, configuration entries and 
 bootstrap is global too, so that a promoted datacenter cannot be bootstrapped again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ A renewal ends later than the certificate that it replaces, so the end identifie
 the host uses it, not when it is issued: a host that misses the response can then ask again.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.new_defaults import RENEW_EXPIRED_CERTIFICATES

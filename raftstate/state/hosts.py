@@ -1,7 +1,5 @@
 """Commands and queries for stored join tokens, and for admitting and expelling hosts. Only servers write them."""
 
-from __future__ import annotations
-
 import datetime
 from collections import Counter
 from collections.abc import Iterable

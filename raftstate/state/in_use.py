@@ -3,8 +3,6 @@
 Only deletions are checked, so an entry may refer to a certificate or provider that is created later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from raftstate.entries.references import (

@@ -4,8 +4,6 @@ An entry does not list the intentions to its service's instances, which take pre
 with a write is no option: one with permissions also denies requests, so that could open access.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 

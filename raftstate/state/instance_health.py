@@ -1,7 +1,5 @@
 """Joins an instance with its node and its checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.model.rows.catalog import NODE_WARNING, SERF_HEALTH, Check, InstanceHealth, Node, ServiceInstance

@@ -1,7 +1,5 @@
 """The table of intentions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

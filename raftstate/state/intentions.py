@@ -8,8 +8,6 @@ Source of the formats and the sort order: Consul's ``/v1/connect/intentions``. I
 extension; see ``docs/design/identity.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Key/value commands, and the query for one key. Source: Consul's ``/v1/kv`` and session documentation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

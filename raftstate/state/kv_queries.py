@@ -1,7 +1,5 @@
 """Queries that list keys. Each takes the blocks under its prefix, and reads their rows later."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

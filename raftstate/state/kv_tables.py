@@ -1,7 +1,5 @@
 """Tables of key/value entries, their tombstones, sessions and lock delays."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """The replacement of leaked mesh roots. The leader drives its steps; see `node.server.mesh_ca.root_rotation`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.model.rows.certificates import DROPPING, RENEWING, REPLACED, RootLeak

@@ -1,7 +1,5 @@
 """The cluster's feature level, and the level that a command needs. See `raftstate.model.levels`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.entries import KINDS, BadEntry, check_entry

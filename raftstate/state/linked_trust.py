@@ -3,8 +3,6 @@
 A stored row counts only while its link exists, so removing a link ends the trust in the same log entry.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Commands and queries for links to other clusters. Only servers write them."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.link import LINKS_MAX, Link, link_problem
 from raftstate.state.commands import DeleteLink, SetLink
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused

@@ -4,8 +4,6 @@ The times in the log cannot measure that. An entry may commit long after it was 
 So a delay lasts until the leader ends it with `EndLockDelays`; see `node.server.duties.lock_delays`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Keeps each key's ``LockIndex`` from falling when a backup is restored, because lock holders use it for fencing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

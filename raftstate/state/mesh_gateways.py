@@ -1,7 +1,5 @@
 """Queries for mesh gateways: the gateways of this cluster, and what they may relay to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftstate.model.rows.catalog import (

@@ -1,7 +1,5 @@
 """Commands and queries of a live migration from Consul: the copies of its data, and the handover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

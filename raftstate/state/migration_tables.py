@@ -1,7 +1,5 @@
 """The tables of a live migration, and the fences around the data that Consul owns meanwhile."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.errors import RaftError

@@ -1,7 +1,5 @@
 """Validation of names, IDs and metadata. They are displayed and logged, so length and characters are restricted."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

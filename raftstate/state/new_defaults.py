@@ -1,7 +1,5 @@
 """The changed defaults that apply to this cluster. See `raftstate.model.rows.new_defaults`."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.new_defaults import ALL_NAMES, CREATED_BY_0_7, KEY, choices
 from raftstate.state import kv
 from raftstate.state.commands import KVCas, KVSet

@@ -3,8 +3,6 @@
 The rows are stored in blocks. A reader takes whole blocks, and the next write to such a block copies it first.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain, islice

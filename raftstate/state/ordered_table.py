@@ -4,8 +4,6 @@ Snapshots and digests never see the removed blocks, which are freed later. The p
 lookup of a key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The only queries that a peer can run. A service that is not exported to it looks like one without instances."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``PeerThroughMeshGateways``: the routes by which mesh gateways relay the links between peers' servers."""
 
-from __future__ import annotations
-
 from raftstate.entries.kinds.mesh import MESH
 from raftstate.model.rows.mesh_gateway import HostPort, MeshGateway, Route, cluster_label, servers_route
 from raftstate.model.rows.peering import TERMINATED

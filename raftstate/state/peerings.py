@@ -1,7 +1,5 @@
 """Commands and queries for peerings. Only servers write them, and they are never replicated to other datacenters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

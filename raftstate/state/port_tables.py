@@ -3,8 +3,6 @@
 A number therefore keeps its meaning while instances come and go, also after the last one with ``Ports`` has left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

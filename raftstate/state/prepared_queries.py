@@ -1,7 +1,5 @@
 """Writes and reads prepared queries. A template is stored as text, and is rendered where the query is run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

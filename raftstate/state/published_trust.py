@@ -1,7 +1,5 @@
 """What this cluster publishes to linked clusters: its roots and revocations, and how much of theirs it has stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Tracks recently changed rows, so that a watcher of a large service or catalog need not reread all of them."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Its message may be reworded: nothing depends on it, and the digest omits it. The
 transaction can report, from the catalog, the KV store or `names`; see `raftstate.state.txn_messages`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 MALFORMED = "malformed"

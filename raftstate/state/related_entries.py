@@ -5,8 +5,6 @@ mapping of entries. Given only these, they must reach the same verdict as with a
 would diverge. ``tests/property/test_related_entries.py`` checks that. All spellings of a name are included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

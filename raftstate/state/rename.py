@@ -3,8 +3,6 @@
 Only the node name in each row changes; the rows keep their ``CreateIndex`` and ``ModifyIndex``.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftstate.state.catalog import touch_check, touch_service

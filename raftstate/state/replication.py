@@ -4,8 +4,6 @@ Replicated rows are stored without validation. The primary has validated them, a
 several commands, between which a row may refer to one that has not arrived yet.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tables of replication from the primary datacenter."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.replication import DiscardedChange, ObjectKey, ReplicationState
 from raftstate.state.store import Store
 from raftstate.state.table import Table

@@ -5,8 +5,6 @@ secret, an expiration time, or an index that was just read. Their proposer appen
 to the ID, as ``ID#DIGEST``. An attempt is then a retry if it has either the command or the digest of the first one.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 SEPARATOR = "#"

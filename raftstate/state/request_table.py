@@ -1,7 +1,5 @@
 """The outcomes of recent requests, so that a retry gets the original outcome."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 All servers must forget the same ones, so this depends only on the state and the log.
 """
 
-from __future__ import annotations
-
 import datetime
 from itertools import islice, takewhile
 from operator import attrgetter

@@ -5,8 +5,6 @@ cluster fetches only the buckets whose digests differ from those of its copy. Th
 also works after a restore or a long outage.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A store built from query results, on which a batch can be tried without affecting the cluster. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

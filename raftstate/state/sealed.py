@@ -4,8 +4,6 @@ A key rotation seals exactly the fields in `SEALED_FIELDS` again. A field that i
 its key is retired, so ``tests/unit/raftstate/state/test_sealed.py`` compares the list with the tables' row types.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple

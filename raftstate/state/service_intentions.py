@@ -5,8 +5,6 @@ top-level ``JWT`` and its ``Meta`` have a table; see `raftstate.state.entry_fiel
 or ``service:instance``, never bare instance IDs. Source: Consul's service-intentions entry.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 from collections.abc import Collection

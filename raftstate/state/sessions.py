@@ -4,8 +4,6 @@ Source: Consul's session documentation. The TTL is only stored here; the leader 
 ``SessionDestroy`` when it expires.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.model.rows.catalog import CRITICAL

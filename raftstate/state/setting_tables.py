@@ -1,7 +1,5 @@
 """Tables of operator settings: the mesh CA, autopilot and configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

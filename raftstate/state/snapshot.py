@@ -6,8 +6,6 @@ Format 2 is a sequence of MessagePack chunks: ``["lictor-state", {"format", "ind
 (``requests``) has no command fingerprints.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 A *watch key*, such as ``("service", "web")``, names a part of the state. Touching one wakes its watchers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
 

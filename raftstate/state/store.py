@@ -1,7 +1,5 @@
 """Store: all tables of the replicated state. Only the state machine changes it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

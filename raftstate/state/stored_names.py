@@ -3,8 +3,6 @@
 An exact match always wins, so rows that differ only in case stay separate. Agents always use their exact names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ secondary indexes for writes, undos and snapshot restores. Invariant: the indexe
 given the same rows. `tests/property/test_state_laws.py` checks this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from operator import attrgetter
 from typing import Any, ClassVar, cast

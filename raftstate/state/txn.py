@@ -1,7 +1,5 @@
 """Transactions: up to 128 operations, applied atomically. Verbs and error messages follow Consul's ``/v1/txn``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ rejection, though: its errors are part of its result, and the total size of the 
 request IDs are evicted. All servers must produce the same text, so the old text is used below feature level 2.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftstate.model.level_rules import Rules

@@ -9,8 +9,6 @@ also after a restore. A new service takes a given released address with a probab
 resolves collisions: a service keeps its address for as long as it exists.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address

@@ -8,8 +8,6 @@
 Each Lictor record holds a part of a snapshot file (`raftstate.storage.snapshot_format`).
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -7,8 +7,6 @@
 Each part has checksums. What is missing shows only in comparison with the other parts.
 """
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Everything in `raftstate` that must survive a crash goes through `Disk`, so that
 that loses or tears whatever was not synced.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Protocol
 

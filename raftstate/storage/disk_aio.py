@@ -5,8 +5,6 @@ records. The kernel's workers need no lock. Where the call is unavailable (anoth
 creating `DiskAio` fails and the caller syncs in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno

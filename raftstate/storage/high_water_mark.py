@@ -7,8 +7,6 @@ intact journal, but may be behind. An outdated, missing or torn mark only detect
 release that ignores the mark, and to go on if it cannot be written.
 """
 
-from __future__ import annotations
-
 import logging
 import os.path
 import struct

@@ -6,8 +6,6 @@ it is durable. Without a thread (`journal_sync.py`), the sequence is `Pending.wr
 `Pending.synced`. Nothing that depends on a change may leave the server before then.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

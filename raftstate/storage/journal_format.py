@@ -20,8 +20,6 @@ does not know, and so cannot start on data that a newer one has finalized. All v
 its checksum tells a newer version from damage.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from enum import IntEnum

@@ -4,8 +4,6 @@
 cannot differ from the state after a restart. `recover` only reads the directory.
 """
 
-from __future__ import annotations
-
 import bisect
 import os.path
 

@@ -12,8 +12,6 @@ Servers keep the kernel's default time slice. On a busy host, one of 0.5 ms give
 writes, but concurrent clients about 10% fewer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

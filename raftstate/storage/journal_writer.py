@@ -3,8 +3,6 @@
 Segments, sync markers and closing marks are described in `raftstate.storage.journal_format`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

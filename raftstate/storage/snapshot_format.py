@@ -7,8 +7,6 @@
 The chained CRCs detect damage at the chunk that contains it; the SHA-256 covers the whole snapshot.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator

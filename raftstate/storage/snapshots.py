@@ -4,8 +4,6 @@ All methods block on the disk; call them off the event loop if they handle a lot
 several threads.
 """
 
-from __future__ import annotations
-
 import logging
 import os.path
 import threading

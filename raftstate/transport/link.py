@@ -1,7 +1,5 @@
 """One link of the peer transport, as asyncio protocols: a sender with priority lanes, and a frame receiver."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

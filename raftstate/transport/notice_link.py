@@ -4,8 +4,6 @@ An asyncio transport belongs to its loop, so this is a plain socket with its own
 as on any Raft link.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

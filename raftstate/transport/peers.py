@@ -11,8 +11,6 @@ A server also replies to one that its own log does not list, because that log ma
 Delivery and ordering across lanes are not guaranteed, and Raft does not need them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """A simulated slow link, for local clusters: the receiver holds back what arrives, as a router's queue would."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ id: if it were applied twice, the retry would find the key and fail. Exits with 
 any write was applied twice.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -4,8 +4,6 @@ With or without the bug, unsynced writes are buffered in this process, so ``kill
 failure would lose the kernel's cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

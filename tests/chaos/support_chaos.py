@@ -1,7 +1,5 @@
 """Clusters of real server processes for scripted chaos tests, and a client that records its history."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Faults between services, through the pytest plugin. No test waits for a fault to begin or end."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """``lictor chaos run -datacenters 2``: correct servers pass, and servers that misplace writes fail."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

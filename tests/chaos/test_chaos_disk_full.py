@@ -1,7 +1,5 @@
 """A server with a full disk stops with an error, acknowledges nothing that it has not stored, and recovers."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

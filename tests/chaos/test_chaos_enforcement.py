@@ -4,8 +4,6 @@
 certificate of ``web``, so that no caller's health check hides a proxy that still accepts the calls.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

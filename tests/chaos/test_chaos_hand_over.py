@@ -3,8 +3,6 @@
 Election timeouts are set so high that a transfer cannot be confused with a timeout, even on a busy machine.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

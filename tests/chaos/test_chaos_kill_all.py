@@ -1,7 +1,5 @@
 """Power cuts of all servers at once, under load: a short version of `python -m tests.chaos.kill_all --rounds 100`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Each scenario is scripted step by step, and finds no violation on servers without the bug.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

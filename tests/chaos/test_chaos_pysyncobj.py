@@ -1,7 +1,5 @@
 """Real servers depend on pysyncobj's decisions: without one of them, they accept no write."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.local.cluster.supervisor import Supervisor

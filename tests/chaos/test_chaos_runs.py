@@ -1,7 +1,5 @@
 """`lictor chaos run` end to end: real processes, real faults, and a history that must be linearizable."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

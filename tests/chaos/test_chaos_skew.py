@@ -1,7 +1,5 @@
 """Leases, sessions and linearizability are unaffected by minutes of clock skew between servers."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Slow disks and links as users inject them: the cluster keeps working, and `status` names the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

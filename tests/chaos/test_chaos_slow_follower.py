@@ -1,7 +1,5 @@
 """A stalled follower or maximum-size writes must not slow a leader, exhaust its memory or cost it leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

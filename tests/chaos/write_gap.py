@@ -6,8 +6,6 @@ Uses real server processes with default timings. Prints each gap with the machin
 then the median and the maximum.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

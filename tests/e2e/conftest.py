@@ -1,7 +1,5 @@
 """One cluster per test file, since starting one for every test would take longer than the tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

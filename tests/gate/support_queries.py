@@ -5,8 +5,6 @@ given is followed through variables, conditional expressions and the functions o
 table or a comparison, a text counts as a query's name if it begins like one or is close to one.
 """
 
-from __future__ import annotations
-
 import ast
 import difflib
 import re

@@ -1,7 +1,5 @@
 """Every command that a remedy of ``lictor status`` or ``lictor why`` names is run by a test."""
 
-from __future__ import annotations
-
 import ast
 
 from node.observability.diagnosis.reference import all_codes

@@ -1,7 +1,5 @@
 """A compiled class can have interpreted subclasses only if it allows them. Plain Python does not check that."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

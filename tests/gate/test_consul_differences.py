@@ -1,7 +1,5 @@
 """The manual lists the deliberate differences from Consul, and the changelog those from the last release."""
 
-from __future__ import annotations
-
 from cli.compiled import ROOT
 from tests.support.consul.differential.deliberate import DELIBERATE
 from tests.support.consul.differential.intended import INTENDED

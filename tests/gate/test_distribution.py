@@ -1,7 +1,5 @@
 """What surrounds the program agrees with it: the packaged manual, and the hosted workflow."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -1,7 +1,5 @@
 """The documentation: links resolve, and the files, commands and metrics that it names exist."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import cache

@@ -4,8 +4,6 @@ Examples and dotted keys are checked against the schemas. A lone name has no con
 that the product reads or writes, such as a field of the API.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

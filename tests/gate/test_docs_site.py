@@ -1,7 +1,5 @@
 """The manual builds into a site in strict mode, and the site shows what GitHub shows."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from importlib.util import find_spec

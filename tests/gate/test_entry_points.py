@@ -1,7 +1,5 @@
 """The module paths that installed units, plugins and the running processes of the previous release name."""
 
-from __future__ import annotations
-
 import ast
 import pkgutil
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """The figures in the documents are those of the result files, and every published benchmark can be run."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.catalog import CATALOG

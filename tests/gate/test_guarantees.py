@@ -1,7 +1,5 @@
 """Each guarantee in docs/concepts/cluster-and-failover.md has a test that checks it."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Agents and proxies resolve hostnames only with `raftstate.lookups`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

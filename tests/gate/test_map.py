@@ -1,7 +1,5 @@
 """The map in ``docs/architecture.md`` covers the source. ``test_docs.py`` checks that its paths exist."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.manual import DOCS, ROOT

@@ -1,7 +1,5 @@
 """One step per line: the rules of CONTRIBUTING.md's "Plain code" that a program can check."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each literal name of a query exists, and its function has the literal parameters that it is given."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatch
 
 from tests.gate.support_queries import Source, public_signatures

@@ -1,7 +1,5 @@
 """A sidecar does not import aiohttp, which would cost each of its processes time and several MiB."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

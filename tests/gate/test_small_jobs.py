@@ -1,7 +1,5 @@
 """Each small job is written once. Copies come to disagree about IPv6, encodings and rounding."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import NamedTuple

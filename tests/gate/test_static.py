@@ -1,7 +1,5 @@
 """Style, types, import rules between packages, and the bans that keep the core pure, each with its reason."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

@@ -1,7 +1,5 @@
 """Only `node.host.stored_files` decodes a file that Lictor has saved, so that all readers survive the same damage."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """No test imports another. What they share belongs in `tests.support`."""
 
-from __future__ import annotations
-
 import re
 
 from cli.compiled import ROOT

@@ -1,7 +1,5 @@
 """No test is left out of the gate, and the first two tiers stay within their budgets."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

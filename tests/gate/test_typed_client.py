@@ -1,7 +1,5 @@
 """Commands reach the API only through the typed client, whose methods and types agree with the routes."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

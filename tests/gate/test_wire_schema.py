@@ -1,7 +1,5 @@
 """What is stored on disk or sent between processes keeps its names and layout. See `tests.support.wire`."""
 
-from __future__ import annotations
-
 import json
 
 from node.backend.protocol import wire

@@ -4,8 +4,6 @@ Each node in turn is restarted, partitioned, moved to another address and replac
 unless it was in flight on an instance that was just removed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -5,8 +5,6 @@ Makes new calls continuously and keeps some connections open. Each line on stdin
 many seconds they stayed open. At EOF it prints the number of calls and the lost calls as JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

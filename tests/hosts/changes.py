@@ -3,8 +3,6 @@
 Three hosts have a server each. Two have an instance of the called service behind a sidecar, and one has the caller.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A cluster on test hosts, set up as an operator would: one configuration file and `lictor tls` certificates."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Federated datacenters on test hosts. Lictor and Consul start from the same configuration files."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator, Sequence

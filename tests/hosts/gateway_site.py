@@ -1,7 +1,5 @@
 """The configuration of a site behind a gateway."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

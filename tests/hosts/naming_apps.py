@@ -1,7 +1,5 @@
 """The programs of `test_addressing`: a backend that identifies itself, a DNS server, and a caller."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Shells and commands on test hosts."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Serves HTTP and gRPC, and calls each upstream continuously. An upstream is named
 on stdin, it prints the results since the previous line as JSON: by upstream, ``+`` or ``-`` for each call in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

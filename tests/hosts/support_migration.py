@@ -1,7 +1,5 @@
 """A datacenter of real Consul with ACLs, TLS and a mesh, and Lictor's servers next to it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """ACME certificates reach every gateway across leader changes, and renewal does not disrupt clients."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

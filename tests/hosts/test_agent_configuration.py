@@ -1,7 +1,5 @@
 """A client agent whose server list and address change, both while it runs and while it is stopped."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.hosts.cluster import host_cluster, wait_until

@@ -1,7 +1,5 @@
 """A remote caller does not look local to an app, and a wrapped app finds its advertised address among its own."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

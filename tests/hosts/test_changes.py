@@ -1,7 +1,5 @@
 """Calls between hosts while nodes are restarted, partitioned, moved and replaced."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.hosts.changes import CHANGES, Harm, judged, run

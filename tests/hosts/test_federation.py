@@ -3,8 +3,6 @@
 The tests share the datacenters and run in order. The last one changes the primary.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

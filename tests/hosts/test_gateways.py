@@ -1,7 +1,5 @@
 """Two gateways on separate hosts: external clients keep working when one gateway is killed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@
 the sidecars' ports, so every call needs the gateways. The tests share the clusters and run in order.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """A datacenter moves from real Consul, which ``CONSUL_PROGRAM`` names, while its applications keep working."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Transparent apps reach named ports by name and by number, and real clustered software runs through the mesh."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The test network itself, which every other test in this directory relies on."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Runs where ``NOMAD_PROGRAM`` names Nomad, and Debian's ``containernetworking-plu
 `.ci/full` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

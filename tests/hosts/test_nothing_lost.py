@@ -2,8 +2,6 @@
 and none is closed before the drain timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

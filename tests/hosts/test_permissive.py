@@ -1,7 +1,5 @@
 """A migration on real hosts, with Lictor's sidecar and with Envoy: permissive mTLS, then redirection, then strict."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

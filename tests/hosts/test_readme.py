@@ -1,7 +1,5 @@
 """README's walkthrough, typed line for line on a host of its own, with Go and with Python."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A client host that is lost and replaced under its name."""
 
-from __future__ import annotations
-
 from tests.hosts.cluster import host_cluster, wait_until
 
 

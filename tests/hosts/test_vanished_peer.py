@@ -1,7 +1,5 @@
 """A TCP peer that vanishes with data in flight, when the link between two hosts is cut."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

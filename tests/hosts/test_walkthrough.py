@@ -1,7 +1,5 @@
 """The README's walkthrough, typed in terminals on two hosts: the server's on one, the client's on the other."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

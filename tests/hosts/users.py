@@ -1,7 +1,5 @@
 """Unprivileged users on a test host, who run apps behind transparent proxies."""
 
-from __future__ import annotations
-
 import compileall
 import json
 import os

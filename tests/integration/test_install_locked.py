@@ -1,7 +1,5 @@
 """The installer, with the real pip and a directory of small wheels in place of an index."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Callable
 from importlib import metadata

@@ -1,7 +1,5 @@
 """The build step that compiles the data plane, run on a checkout with one small module."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

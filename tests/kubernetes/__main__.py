@@ -5,8 +5,6 @@
 It writes SCRIPT, which runs a command on the cluster's host, or a shell. Each archive's images are imported too.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -4,8 +4,6 @@ While ``/tmp/http``, ``/tmp/tcp`` or ``/tmp/grpc`` exists, that kind of probe mu
 the last two. On SIGTERM it stops listening after a moment, and finishes its requests.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

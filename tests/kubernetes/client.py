@@ -3,8 +3,6 @@
 client.py get|connect|resolve COUNT TARGET...
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

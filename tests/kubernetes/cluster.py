@@ -5,8 +5,6 @@ do not apply. Only the nodes and the host can reach each other. Everything ends 
 namespace, which exits when this process does.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

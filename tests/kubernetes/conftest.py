@@ -1,7 +1,5 @@
 """Each file has a cluster of its own, and a fixture ``installed`` that installs Lictor on it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

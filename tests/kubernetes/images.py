@@ -3,8 +3,6 @@
 Like the image of ``packaging/Containerfile``, which `tests.packages` builds, Lictor's has ``nft``, ``ip`` and ``ss``.
 """
 
-from __future__ import annotations
-
 import compileall
 import hashlib
 import io

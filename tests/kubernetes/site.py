@@ -1,7 +1,5 @@
 """Lictor as the manual installs it, with helpers to run pods and to read the catalog."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

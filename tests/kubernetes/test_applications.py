@@ -1,7 +1,5 @@
 """The applications of ``shapes.yaml`` behave alike in ``shop``, which has the label, and in ``plain``."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

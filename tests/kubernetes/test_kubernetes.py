@@ -1,7 +1,5 @@
 """The chart on a real cluster, beside a host. The tests share both, and each has names of its own."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 

@@ -3,8 +3,6 @@
 Each test continues from the previous one.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

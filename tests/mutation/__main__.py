@@ -1,7 +1,5 @@
 """Change the source one line at a time, and list the changes that no test notices."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import random

@@ -1,7 +1,5 @@
 """The source lines that have changed since a commit."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

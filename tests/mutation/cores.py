@@ -1,7 +1,5 @@
 """The code that is mutated, and the tests that should notice."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Replaces the code of loaded functions, so that every reference to them leads to the new code."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import gc

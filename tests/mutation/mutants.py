@@ -1,7 +1,5 @@
 """Small changes to the functions of a source file: Cosmic Ray's operators, and the removal of a statement."""
 
-from __future__ import annotations
-
 import ast
 import copy
 from collections.abc import Container, Iterator

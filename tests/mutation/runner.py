@@ -4,8 +4,6 @@ Every run is a fork of the process that has collected the tests. That process ru
 lack the threads that they leave behind.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Builds the packages and the root directories that the tests of this layer share."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import platform

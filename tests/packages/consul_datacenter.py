@@ -4,8 +4,6 @@ The servers also run Vault's and Nomad's servers. ``host-1`` and ``server-1`` ru
 and a Nomad client. Client agents get their certificates by ``auto_encrypt``, and their tokens through the API.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The cluster of the installation guide."""
 
-from __future__ import annotations
-
 from tests.support.system.machines import Machines
 
 HOSTS = ("server-1", "server-2", "server-3", "web", "api")

@@ -1,7 +1,5 @@
 """Reads the commands of the manual's pages."""
 
-from __future__ import annotations
-
 import re
 from textwrap import dedent
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Builds the container images with Podman, on a base directory and from packages that already exist."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """The unpacked archive, in a root directory that has nothing else but glibc 2.28."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Sidecars on the bundled Python and OpenSSL."""
 
-from __future__ import annotations
-
 import json
 import sysconfig
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The Debian package under systemd, running every command of the installation and operations guides."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hosts under systemd that get another address or name, or are cloned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``lictor setup dns`` with real resolvers. Another machine is the network's name server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The container images, under Podman."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The migration guide's commands, from real Consul under systemd. Each test continues where the one before ended."""
 
-from __future__ import annotations
-
 import base64
 import json
 import shlex

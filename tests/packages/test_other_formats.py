@@ -1,7 +1,5 @@
 """The archive and the .rpm under systemd, on a host without Python."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

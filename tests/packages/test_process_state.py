@@ -1,7 +1,5 @@
 """What ``status``, ``why`` and ``check`` report about broken units, on a host whose data directory is a link."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.system.machines import Machines

@@ -1,7 +1,5 @@
 """Under the package's unit, clients do not notice a restart of their agent, and do notice a start that fails."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.system.machines import Machines

@@ -1,7 +1,5 @@
 """From the last release to this one, back, and forward again, with the guide's commands and under traffic."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The units' sandboxes, reloads and restarts, under systemd."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """From the previous release's package to this one under traffic, followed by the loss of the server and a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The procedures of ``wrong-servers.md`` under systemd."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

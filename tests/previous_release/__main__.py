@@ -1,7 +1,5 @@
 """Run the previous release's end-to-end tests against the current lictor program."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A checkout of a release, in which every new process runs the current code."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

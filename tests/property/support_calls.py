@@ -1,7 +1,5 @@
 """TCP calls through real sessions to three instances. The sockets are in memory, and a seed picks each event."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """A write needs the same permissions through every endpoint that can make it."""
 
-from __future__ import annotations
-
 import base64
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """ACL rules: compiled decisions match rule-by-rule evaluation, and any text either parses or is rejected cleanly."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Durations and lenient JSON: valid values round-trip, and errors name the invalid field."""
 
-from __future__ import annotations
-
 import json
 import string
 from typing import Any, get_args, get_type_hints

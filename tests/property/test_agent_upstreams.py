@@ -1,7 +1,5 @@
 """Upstream resolution compared with a naive reference implementation."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from hypothesis import given

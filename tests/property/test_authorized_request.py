@@ -5,8 +5,6 @@ Generated requests without a JWT pass through real proxies. Under every interpre
 escape the prefix that its route rewrites it to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """The compiled policy compared with a naive reference implementation that scans and sorts."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

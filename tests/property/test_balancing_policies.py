@@ -1,7 +1,5 @@
 """Hash policies remap few keys, weights and localities are respected, and new instances get a slow start."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

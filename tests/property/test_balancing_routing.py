@@ -1,7 +1,5 @@
 """Route matching, split percentages, and header modifications in any order."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

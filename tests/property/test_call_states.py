@@ -1,7 +1,5 @@
 """`MuxStream`, `MuxSession` and `TcpCall` keep the promises of their docstrings after every generated event."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from types import SimpleNamespace

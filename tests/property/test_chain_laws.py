@@ -1,7 +1,5 @@
 """Any config entries for four services compile to either one clear error or a valid plan."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

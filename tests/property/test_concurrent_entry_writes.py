@@ -1,7 +1,5 @@
 """Entry writes that share a commit get the verdicts that they would get one after another."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

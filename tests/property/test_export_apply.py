@@ -1,7 +1,5 @@
 """For any reachable state and every format, applying an export succeeds and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

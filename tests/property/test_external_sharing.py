@@ -1,7 +1,5 @@
 """Properties of how external node checks are assigned to agents, for any cluster."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A gateway selects the same rule as a linear search of all hosts and matches, in constant time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from fnmatch import fnmatchcase
 from typing import Any

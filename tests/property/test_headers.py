@@ -1,7 +1,5 @@
 """Both forms of :class:`Headers`, a block of bytes and a list of fields, behave like a plain list."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -7,8 +7,6 @@ mainly malformed messages (RFC 9113, section 8.1.1), ours resets the stream wher
 with the same code.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

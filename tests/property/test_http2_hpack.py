@@ -1,7 +1,5 @@
 """Our HPACK codec agrees with the ``hpack`` package on every block that either produces, and on garbage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

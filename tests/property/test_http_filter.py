@@ -1,7 +1,5 @@
 """Filter expressions: random ones compared with a naive evaluator, and parser fuzzing."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The scanner's fast path gives the same results as llhttp, for ordinary messages and for damaged ones."""
 
-from __future__ import annotations
-
 import random
 import re
 from itertools import pairwise

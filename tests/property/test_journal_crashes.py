@@ -1,7 +1,5 @@
 """After any crash, the journal has everything that was synced and nothing that was never written."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Sidecars that share a process hold a bounded amount for slow readers, reset none, and serve those that read."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

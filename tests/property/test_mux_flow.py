@@ -1,7 +1,5 @@
 """Mux stream flow control: window accounting, grants and violations."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

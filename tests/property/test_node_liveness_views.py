@@ -1,7 +1,5 @@
 """Deadlines compared with a naive reference implementation, and view deltas that add up to the full view."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

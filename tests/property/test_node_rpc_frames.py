@@ -1,7 +1,5 @@
 """RPC frames survive any splitting of the byte stream, and invalid bytes only ever raise BadFrame."""
 
-from __future__ import annotations
-
 import struct
 
 import msgspec

@@ -2,8 +2,6 @@
 never an unexpected exception.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import string

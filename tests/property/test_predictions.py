@@ -4,8 +4,6 @@ The calls pass through the sidecars' authorizer and recorder, an agent's ledger 
 predicted and written through the HTTP API. `tests/e2e/authorization/test_predictions.py` uses real processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

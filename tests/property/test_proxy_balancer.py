@@ -1,7 +1,5 @@
 """The load balancer: instance selection, ejection and readmission."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

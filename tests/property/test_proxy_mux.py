@@ -1,7 +1,5 @@
 """The mux layer with arbitrary bytes, sizes and backpressure."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The TLS transport's single-record fast path and its general path give the same output for any split."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

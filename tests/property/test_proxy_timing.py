@@ -3,8 +3,6 @@
 ``python -m tests.property.transfers`` tries new seeds. The tests of timeouts cover the deliberate differences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

@@ -4,8 +4,6 @@ Seeded exchanges are made directly and through the proxies, over each pair of HT
 client see may differ only as ``docs/reference/http-forwarding.md`` lists. Set ``SEED`` to try other exchanges.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Matching many regular expressions in one pass selects the rule that trying them in turn selects."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from unittest import mock

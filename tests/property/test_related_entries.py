@@ -1,7 +1,5 @@
 """A write that is checked against only its related entries gets the verdict that all entries give."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

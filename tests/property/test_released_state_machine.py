@@ -1,7 +1,5 @@
 """Until the feature level is raised, the state machine applies every log exactly as the last release does."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

@@ -2,8 +2,6 @@
 agreement with a naive reference implementation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product

@@ -1,7 +1,5 @@
 """Trace context parsing compared with a literal implementation of the specification, and round trips."""
 
-from __future__ import annotations
-
 import re
 
 from hypothesis import given

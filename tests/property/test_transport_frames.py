@@ -1,7 +1,5 @@
 """However a Raft stream is split, the same messages are delivered and each read gets one reply."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Undoing generated writes in reverse order passes through every earlier state, and so does a restore."""
 
-from __future__ import annotations
-
 import random
 import time
 import uuid

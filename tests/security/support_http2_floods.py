@@ -1,7 +1,5 @@
 """A peer that floods an HTTP/2 connection, and what it costs."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

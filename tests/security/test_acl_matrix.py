@@ -1,7 +1,5 @@
 """Every endpoint succeeds with its minimum ACL permissions and is denied without them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """ACL writes over RPC: the server checks the token again."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import uuid

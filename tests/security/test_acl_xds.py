@@ -1,7 +1,5 @@
 """An Envoy receives its configuration and keys only with a token that may act as that service."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

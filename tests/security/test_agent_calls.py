@@ -1,7 +1,5 @@
 """ACL enforcement at the servers: what a client agent's RPCs may do with only its certificate, and with a token."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Responses to 1190 recorded requests match real Consul's, except for the listed differences."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``PUT /v1/batch/warnings`` reveals nothing that the token may not read."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Envoy's bootstrap sends the ACL token only to the agent, and keeps the admin endpoint private."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

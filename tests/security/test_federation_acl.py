@@ -1,7 +1,5 @@
 """With ACLs, a request from another datacenter may do only what its token allows in the target datacenter."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The datacenter that holds the keys decides whether listing them requires the ``list`` permission."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

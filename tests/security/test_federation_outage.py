@@ -1,7 +1,5 @@
 """What tokens may do across datacenters that share their ACLs, also while a link is down."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any

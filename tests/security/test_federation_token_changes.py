@@ -1,7 +1,5 @@
 """The datacenter that serves a remote read applies a change of its token to the very next read."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A link fails while a watch or a server has not heard of a token's creation or deletion yet."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Iterator

@@ -2,8 +2,6 @@
 are translated for HTTP/1.1 apps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Stored join tokens, and expelling hosts, on real clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -8,8 +8,6 @@ Where the RFC allows a choice (section 5.4.1 lets a stream error be treated as a
 ours. Bare section numbers refer to RFC 9113.
 """
 
-from __future__ import annotations
-
 from proxy.http.h2.frames import PREFACE, frame
 from tests.security.support_http2_floods import both, staged, turns
 from tests.support.http.http2_cases import (

@@ -3,8 +3,6 @@
 As in ``test_http2_conformance.py``, cases run against a real sidecar's connections to the app and to an instance.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

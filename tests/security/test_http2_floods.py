@@ -5,8 +5,6 @@ The attacks are rapid reset (CVE-2023-44487), MadeYouReset (CVE-2025-8671), CONT
 others), and the 2019 floods of pings, settings, resets and empty frames.
 """
 
-from __future__ import annotations
-
 import struct
 
 import pytest

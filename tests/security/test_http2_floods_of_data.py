@@ -1,7 +1,5 @@
 """HTTP/2 floods of data, window updates and responses cause bounded memory and work."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Responses from a fully populated catalog match ``/v1/openapi.json``."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Limits of the HTTP listener for slow clients and for numbers of connections."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

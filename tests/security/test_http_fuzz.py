@@ -1,7 +1,5 @@
 """Fuzzing of every endpoint: any input gets a deliberate status and message, never an internal error."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """schemathesis sends valid and malformed requests to every endpoint in a running server's OpenAPI description."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from traceback import format_exception

@@ -4,8 +4,6 @@ Ambiguous requests are rejected or normalized. Sources: RFC 9112, section 11.2; 
 and "HTTP/1 must die" series; llhttp's and gunicorn's advisories.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

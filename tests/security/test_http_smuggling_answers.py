@@ -4,8 +4,6 @@ The next request on the connection must get its own response or none. Sources: R
 9110, sections 6.4.1, 8.6 and 15; PortSwigger, "HTTP/2: the sequel is always worse" (response queues).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 

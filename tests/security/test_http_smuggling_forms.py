@@ -6,8 +6,6 @@ Beside :mod:`tests.security.test_http_smuggling`. Sources: RFC 9112, sections 2.
 http-garbage project's list of differences between servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

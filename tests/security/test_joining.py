@@ -1,7 +1,5 @@
 """Join tokens, renewal of node certificates, and rotation of the node CA, on real clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

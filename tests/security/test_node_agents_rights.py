@@ -1,7 +1,5 @@
 """RPC calls that servers refuse from client agents, whatever token they carry."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The CA: which leaf certificates it issues, key encryption, and certificate contents."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Warnings about a node's certificate and clock appear in its log, a health check, `members` and metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import time

@@ -1,7 +1,5 @@
 """The RPC port closes connections without a valid certificate or protocol, and logs one line for each."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

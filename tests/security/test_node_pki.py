@@ -1,7 +1,5 @@
 """Node certificates: file modes, names and roles, and handshakes that must fail."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import stat

@@ -1,7 +1,5 @@
 """With acl_enabled, the configured management token has all permissions, and other tokens only their own."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Deep nesting and huge numbers get a clear error, in every route's body and in every file format."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

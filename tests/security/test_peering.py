@@ -1,7 +1,5 @@
 """What a cluster with a valid peering cannot do, and what becomes of the invalid data that it sends."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Servers keep private keys and unusable certificates out of the log, and repair what older releases stored."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 from typing import Any

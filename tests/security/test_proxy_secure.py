@@ -1,7 +1,5 @@
 """Our TLS transport against Python's ssl module on blocking sockets, which represents any peer."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """A sidecar's mTLS handshake: each invalid peer is disconnected, logged once and counted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """Events, coordinates and some secrets are stored as keys, but a permission for keys does not reveal them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

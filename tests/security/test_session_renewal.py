@@ -1,7 +1,5 @@
 """A session outlives the root of its handshake only if its peer has proven a renewed certificate."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.errors import MuxError

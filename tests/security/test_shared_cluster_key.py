@@ -1,7 +1,5 @@
 """Clusters that were bootstrapped with the same ``encrypt`` key have the same cluster key, unless given their own."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A sidecar's stream carries its service's private key, so every way to open one needs that service's permission."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Every endpoint rejects a body with a misspelled or wrongly typed field."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from pathlib import Path

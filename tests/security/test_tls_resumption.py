@@ -2,8 +2,6 @@
 during the resuming handshake, when only the post-handshake checks can stop the call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import shutil

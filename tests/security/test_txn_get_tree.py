@@ -1,7 +1,5 @@
 """A transaction's ``get-tree`` omits the keys that its token may not read, wherever it is sent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

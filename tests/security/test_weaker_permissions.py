@@ -4,8 +4,6 @@ The permissions of operator RPCs and queries come from their declarations, which
 of writes and of the other methods are listed here, independently of the code that checks them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress

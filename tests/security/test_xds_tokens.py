@@ -1,7 +1,5 @@
 """When ACL tokens are required, an xDS stream without one receives no certificate, key or intention."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

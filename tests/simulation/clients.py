@@ -1,7 +1,5 @@
 """Simulated clients that write, increment and read through any server, retry with the same id, and may give up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.errors import NotLeader

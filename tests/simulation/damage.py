@@ -5,8 +5,6 @@ starts beside the server that is behind. The repair follows the steps of a real 
 which then starts with an empty disk, and is added as a non-voter.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

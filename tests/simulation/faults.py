@@ -1,7 +1,5 @@
 """The faults of the Raft simulation. Each method starts one, and schedules its end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.errors import RaftError

@@ -1,7 +1,5 @@
 """Links with a bandwidth, a latency and queues, as `raftstate.transport.link` has them over TCP."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The network between simulated servers: drops, delays, reorders, duplicates, partitions, one way or both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Parts of a simulated server: its tuning, its planted bugs, its sockets and its journal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The real state machine behind the test machine's interface, with key/value rows as the registers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

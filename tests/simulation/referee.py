@@ -14,8 +14,6 @@ a read returns what the log up to its index says. (Until a backup is restored: f
 judged, by replaying the whole log on a machine of the referee's own.)
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -3,8 +3,6 @@
 With `--slow`, the seeds are those of slow clusters (`slow.py`).
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """One run: a seed selects the cluster, clients and faults, the referee checks it, and the cluster must converge."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """One simulated server: the real core, driver, journal, snapshot store and maker; simulated disk and time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ A seed selects slow disks, narrow or long links, and recurring stalls. They last
 begin with the faults of `faults.py`. Then the cluster has to get through some of the `EPISODES`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A stall: a server's event loop is held, while its thread sends notices as `StallNotifier` does."""
 
-from __future__ import annotations
-
 from tests.simulation.server import SimServer
 from tests.simulation.world import World
 

@@ -1,7 +1,5 @@
 """The exhaustive search finds nothing in the real core at a small depth, and finds planted bugs."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from typing import Any

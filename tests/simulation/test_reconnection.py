@@ -3,8 +3,6 @@
 The leader's detector, the servers' handshake queues and the agents' backoff are real. The network is a model.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

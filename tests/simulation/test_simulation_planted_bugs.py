@@ -1,7 +1,5 @@
 """The simulation can fail: each planted bug is caught within a bounded number of seeds."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixed seeds run without a violation, runs are reproducible, and past failing seeds are regression tests."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 These runs have the released timings and a healthy network. `scenario.py` mixes stalls with all other faults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Virtual time, a single random source, and the transcript. Everything in a run is an event scheduled here."""
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import random

@@ -9,8 +9,6 @@ that no killed instance explains, growth of memory or of the log rate, leaked de
 anything that is left of an instance long after it was removed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The soak test's apps. They run with the load generator, so one clock times each request's departure and arrival."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

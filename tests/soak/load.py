@@ -1,7 +1,5 @@
 """The soak test's load: each kind of call from one source, with responses checked and reported to the referee."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

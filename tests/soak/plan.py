@@ -1,7 +1,5 @@
 """A soak test's options, its report, and the clock that it skews."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path

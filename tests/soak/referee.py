@@ -1,7 +1,5 @@
 """Checks every attempted call and every arrival at an app against the faults injected during the soak test."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from array import array

@@ -1,7 +1,5 @@
 """One soak run: a real cluster, sidecars, load and injected faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The soak test's referee detects violations, and a short run has none."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Run ``python -m tests.support.client_results`` after you change a response, or add a method to the client.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

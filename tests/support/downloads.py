@@ -1,7 +1,5 @@
 """Tells a failed download from a failed test. The gate repeats a part that could not download something."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Generated input for parsers: valid samples with random damage."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 

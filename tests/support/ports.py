@@ -1,7 +1,5 @@
 """Reserves ports for parallel tests, since another process could take a free port before it is used."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import itertools

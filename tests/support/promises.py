@@ -6,8 +6,6 @@ up to a limit. An idle machine must meet the guarantee exactly; a busy one still
 long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """Types the commands of a page of the manual into a shell, and compares their output with the page's."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The table of recorded costs, ``costs.txt``. Budgets are checked against it, so a busy machine cannot fail them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run the parts that have no result at this commit, and print a table of all parts."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

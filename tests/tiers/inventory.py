@@ -1,7 +1,5 @@
 """Write every test's ID and markers to a JSON file: ``python -m tests.tiers.inventory FILE``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A pytest plugin that records the costs of tests on request, and fails an expensive one that has none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator
 from os import times

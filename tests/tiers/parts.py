@@ -1,7 +1,5 @@
 """The parts of the gate, which says whether a commit is good, and of the search, which looks for unknown faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path

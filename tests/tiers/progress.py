@@ -3,8 +3,6 @@
 So an interrupted run can resume, and does not lose its failures.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Generator, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Repeat the tests that run clusters in their own process. It is a part of the search."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import re

@@ -3,8 +3,6 @@
 A process that has run a test before is faster, and so meets orders of events that a single run rarely does.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Generator, Sequence

@@ -1,7 +1,5 @@
 """The record of every run of every part. Nothing is ever removed from it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tier of a test, and the budget of a tier."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Runs parts as processes, and records how they end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

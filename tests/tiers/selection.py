@@ -1,7 +1,5 @@
 """A pytest plugin that selects a tier. A plain ``pytest`` runs the quick one, and ``pytest FILE`` all of a file."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Generator

@@ -3,8 +3,6 @@
 pytest-xdist otherwise lets every worker import every file, which takes almost as long as its share of the tests.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -6,8 +6,6 @@ It is one cluster in one process: three servers, two hosts with agents, a few ap
 another, and rows in the catalog for all other services.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

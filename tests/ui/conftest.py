@@ -1,7 +1,5 @@
 """One browser per test file, and a site and a page per test, all on the file's event loop."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fills in and submits the web UI's forms."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

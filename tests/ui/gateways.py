@@ -1,7 +1,5 @@
 """Gateways in front of and behind the test site's shop, with routes, certificates and traffic."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """A site with ACLs, and tabs on it, for the tests that go through a table of cases."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

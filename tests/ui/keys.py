@@ -1,7 +1,5 @@
 """Keys and locks for the web UI to show."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

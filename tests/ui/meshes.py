@@ -1,7 +1,5 @@
 """Synthetic ``/v1/mesh/traffic`` responses for a shop and for hundreds of services."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

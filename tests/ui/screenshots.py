@@ -1,7 +1,5 @@
 """Regenerate the web UI screenshots in ``docs/images/``: ``python -m tests.ui.screenshots``."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import sys

@@ -1,7 +1,5 @@
 """The web UI on a real node API and state machine, with canned data for what a running cluster would report."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

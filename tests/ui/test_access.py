@@ -1,7 +1,5 @@
 """Web UI accessibility: axe-core's rules on each view, in light and dark themes and at phone width."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Twenty ways to break a mesh of 60 services: the web UI and ``lictor status`` lead with the cause and the fix."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

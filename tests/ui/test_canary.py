@@ -1,7 +1,5 @@
 """A canary rollout on its service's page."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.async_api import Page, expect
 

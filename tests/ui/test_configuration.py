@@ -1,7 +1,5 @@
 """Config entries in the web UI: created from a template, validated while typing, saved and deleted."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """A browser calls a service with a JWT from another origin, through a gateway."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.async_api import Page
 

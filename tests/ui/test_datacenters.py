@@ -1,7 +1,5 @@
 """The web UI of a federation of whole nodes: the datacenter selector, and the links on the cluster page."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

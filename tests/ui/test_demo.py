@@ -1,7 +1,5 @@
 """A new user's first minutes: ``lictor demo -keep``, then the web UI at the address that it prints."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

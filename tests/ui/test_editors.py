@@ -1,7 +1,5 @@
 """Every editor keeps what was typed, however the user leaves it, and writes nothing if nothing was typed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The web UI lists the connections that leave the mesh."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

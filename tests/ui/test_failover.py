@@ -1,7 +1,5 @@
 """The pages give the same answers as the commands: who leads, and who is down."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

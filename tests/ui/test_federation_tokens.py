@@ -1,7 +1,5 @@
 """Narrow, local and missing tokens in a federation whose dc2 replicates from dc1, where web calls shop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

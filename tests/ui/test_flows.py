@@ -1,7 +1,5 @@
 """Common user flows in the web UI, in a real browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

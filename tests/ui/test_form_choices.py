@@ -1,7 +1,5 @@
 """The web UI's forms neither lose settings nor store values that have no effect."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The web UI's forms for gateways, routes, certificates and rate limits."""
 
-from __future__ import annotations
-
 import json
 import re
 

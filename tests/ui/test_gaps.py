@@ -1,7 +1,5 @@
 """No view says "none", "0" or "healthy" about what a failing request or a limited token hides from it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from typing import NamedTuple

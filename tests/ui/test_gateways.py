@@ -1,7 +1,5 @@
 """Gateway pages, labels, charts and the live tap in the web UI."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

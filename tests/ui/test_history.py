@@ -1,7 +1,5 @@
 """The history and the audit log in the web UI, from a real server."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The intention results shown in the web UI match the sidecars' decisions."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.async_api import Page, expect
 

@@ -1,7 +1,5 @@
 """Keys in the web UI: folders, search, editing and binary values."""
 
-from __future__ import annotations
-
 import base64
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Single sign-on in the web UI, through a client agent, with Vault as the OIDC provider."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The web UI shows each mesh problem with its cause and fix, and clears it once it is resolved."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

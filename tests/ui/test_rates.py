@@ -1,7 +1,5 @@
 """Rate, errors and latency in the services list and on the graph's edges."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import to_builtins
 from playwright.async_api import Locator, Page, expect

@@ -1,7 +1,5 @@
 """What the web UI says, compared with real calls: in a federation with ACLs, through both sidecars and a gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

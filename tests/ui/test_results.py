@@ -1,7 +1,5 @@
 """The web UI reports what the server has done, and a confirmation acts on exactly what it has named."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Sessions in the web UI: listing their locks, and destroying them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster of 5,000 services in the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

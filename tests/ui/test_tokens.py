@@ -1,7 +1,5 @@
 """ACLs in the web UI: tokens, policies and roles."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Live updates do not disturb the user, and long texts can be read."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

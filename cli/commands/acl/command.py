@@ -1,10 +1,7 @@
 """``lictor acl``: bootstrapping, tokens, policies, roles and the agent's own tokens."""
 
-from __future__ import annotations
-
 import json
 import re
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.host_defaults import data_dir
@@ -18,10 +15,7 @@ from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import called_as_consul, echo
 from cli.terminal.rows import Columns, or_dash
 from node.host.directory import HostDirectory
-
-if TYPE_CHECKING:
-    from node.api.client.results import PolicyTemplateRow
-
+lazy from node.api.client.results import PolicyTemplateRow
 
 commands = Commands()
 

@@ -1,16 +1,12 @@
 """ACL objects in the Consul CLI's output format, for scripts that parse it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.terminal.output import json_for_stdout, one_line
-
-if TYPE_CHECKING:
-    from node.api.client.results import AuthMethodRow, PolicyRow, ServiceIdentityRow, TokenRow
+lazy from node.api.client.results import AuthMethodRow, PolicyRow, ServiceIdentityRow, TokenRow
 
 
 @dataclass(frozen=True)

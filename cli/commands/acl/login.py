@@ -1,14 +1,12 @@
 """``lictor login`` and ``lictor logout``: exchange an external credential for an ACL token, and delete that token."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 import time
 import webbrowser
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 from cli.api.client import API_FLAGS, Api
@@ -18,10 +16,7 @@ from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.output_files import write_secret
 from raftstate.model.values.address import host_port, parse_address
-
-if TYPE_CHECKING:
-    from node.api.client.results import TokenRow
-
+lazy from node.api.client.results import TokenRow
 
 DEFAULT_CALLBACK_ADDRESS = "localhost:8550"
 CALLBACK_PATH = "/oidc/callback"

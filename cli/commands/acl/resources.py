@@ -1,11 +1,11 @@
 """``lictor acl policy``, ``role``, ``auth-method`` and ``binding-rule``: create, list, read, update and delete."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
+
+lazy import jwt
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -33,9 +33,9 @@ from cli.terminal.rows import Columns, or_dash
 from node.api.client.subject import IDENTITY_PROVIDER_S
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.times import format_time
+lazy from node.api.client.results import AuthMethodRow, BindingRuleRow, PolicyRow, RoleRow
 
 if TYPE_CHECKING:
-    from node.api.client.results import AuthMethodRow, BindingRuleRow, PolicyRow, RoleRow
     from node.api.client.subjects.acl import AclObjects
 
 
@@ -242,8 +242,6 @@ def _method(args: Args, old: AuthMethodRow) -> dict[str, Any]:
 
 def _warn_if_expiring(reviewer_token: str) -> None:
     """Warn about a token like those of ``kubectl create token``, which last one hour by default."""
-    import jwt  # slow to import
-
     with suppress(jwt.PyJWTError, KeyError, TypeError, ValueError, OverflowError):
         expiry = format_time(jwt.decode(reviewer_token.strip(), options={"verify_signature": False})["exp"])
         warn(

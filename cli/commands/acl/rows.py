@@ -3,11 +3,9 @@
 A *link* is a policy, role, identity or templated policy that is attached to a token or role.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.api.changes import AlreadyAbsent
 from cli.api.client import API_FLAGS
@@ -18,16 +16,14 @@ from cli.terminal import rows
 from cli.terminal.flags import Args, Flag
 from cli.terminal.output import as_text, called_as_consul, echo, one_line
 from raftstate.model.values.input_warnings import warn
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        LinkRow,
-        NodeIdentity,
-        RoleRow,
-        ServiceIdentityRow,
-        TemplatedPolicyRow,
-        TokenRow,
-    )
+lazy from node.api.client.results import (
+    LinkRow,
+    NodeIdentity,
+    RoleRow,
+    ServiceIdentityRow,
+    TemplatedPolicyRow,
+    TokenRow,
+)
 
 
 def print_row(row: Mapping[str, Any], args: Args) -> None:

@@ -3,8 +3,6 @@
 Consul's format is one or more blocks such as ``TemplatedPolicy "builtin/service" { Name = "web" }``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,9 +1,7 @@
 """``lictor acl token``: create, list, read, change and delete tokens."""
 
-from __future__ import annotations
-
 import uuid
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -29,10 +27,7 @@ from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.rows import Columns, or_dash
 from raftstate.model.rows.acl import ANONYMOUS_ID
-
-if TYPE_CHECKING:
-    from node.api.client.results import TokenRow
-
+lazy from node.api.client.results import TokenRow
 
 ID_CHARS = 36
 COLUMNS: Columns[TokenRow] = {

@@ -1,7 +1,5 @@
 """Reloads an agent when its configuration files change (Consul's ``auto_reload_config``)."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """``lictor agent``: one node, server or client, in the foreground."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path
@@ -13,6 +11,10 @@ from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import is_cluster_toml, read_text
 from node.host.paths import exists
 from proxy.logs.serving_output import serving_output
+lazy from cli.commands.agent import cluster_file
+lazy from cli.commands.agent.consul import run_consul
+lazy from node.config.sources import assignments
+lazy from node.errors import BadRequest, ClonedHost
 
 FLAGS = (
     Flag("config", "cluster.toml, or Consul configuration files and directories; may be repeated", "FILE|DIR",
@@ -40,8 +42,6 @@ def run(args: Args) -> int:
     Consul's flags and files describe an agent on their own, or add to a cluster.toml or a join token. Each of their
     keys is applied, logged with the reason why it is not needed, or rejected. -set overrides them all.
     """
-    from node.errors import ClonedHost
-
     try:
         with json_log(enabled=args.boolean("log-json")):
             return _run(args)
@@ -50,10 +50,6 @@ def run(args: Args) -> int:
 
 
 def _run(args: Args) -> int:
-    from cli.commands.agent import cluster_file
-    from node.config.sources import assignments
-    from node.errors import BadRequest
-
     try:
         overrides = assignments(args.texts("set"))
     except BadRequest as error:
@@ -69,8 +65,6 @@ def _run(args: Args) -> int:
         raise UsageError("lictor agent: -placement needs -config with a cluster.toml")
     if cluster_file.joins_with_token(args):
         return cluster_file.run_with_token(args, overrides)
-    from cli.commands.agent.consul import run_consul  # imported late: it brings the CLI's API client
-
     return run_consul(args, overrides)
 
 

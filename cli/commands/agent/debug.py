@@ -1,7 +1,5 @@
 """``lictor debug``: collects an agent's debugging information into an archive, with secrets redacted."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

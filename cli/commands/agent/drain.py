@@ -1,7 +1,5 @@
 """``lictor drain`` and ``lictor undrain``: take instances out of service and back, and wait for the effect."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``lictor maint``: maintenance mode of the agent's node or of one of its services."""
 
-from __future__ import annotations
-
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.client import API_FLAGS, Api
 from cli.api.own_agent import flag_values, needs_own_agent

@@ -1,7 +1,5 @@
 """What ``maint``, ``drain`` and ``undrain`` share: maintenance mode, and the calls that are still open."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Where an agent's messages go, and in which format, before and after its configuration is known."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator
@@ -13,6 +11,8 @@ from cli.terminal.output import called_as_consul
 from node.host.process_state.records import RECORDER
 from proxy.logs.formats import use_json
 from raftstate.model.values.input_warnings import WarningsTo
+lazy from node.errors import ClonedHost, NodeError
+lazy from node.host.logs import setup_logging
 
 log = logging.getLogger("lictor.agent")
 
@@ -25,9 +25,6 @@ def log_stream() -> AbstractContextManager[Any]:
 @contextmanager
 def json_log(*, enabled: bool) -> Iterator[None]:
     """Print the CLI's notes, warnings and errors as JSON."""
-    from node.errors import ClonedHost, NodeError
-    from node.host.logs import setup_logging
-
     if not enabled:
         yield
         return

@@ -1,9 +1,6 @@
 """``lictor settings``: an agent's effective settings, and those that the cluster owns."""
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
@@ -11,10 +8,7 @@ from cli.api.narrowing import DEFAULT_POLICY
 from cli.errors import UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, print_json, print_table
-
-if TYPE_CHECKING:
-    from node.api.client.results import EffectiveSetting
-
+lazy from node.api.client.results import EffectiveSetting
 
 _JSON = Flag("json", "print the API response as JSON", switch=True)
 

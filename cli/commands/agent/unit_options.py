@@ -1,7 +1,5 @@
 """Checks the options with which systemd would start a process the next time."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

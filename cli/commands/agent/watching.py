@@ -1,15 +1,10 @@
 """Acts on the parts of a configuration that the command handles for its node: the warnings and the watches."""
 
-from __future__ import annotations
-
 import logging
-from typing import TYPE_CHECKING
 
 from raftstate.clock import boot_clock
-
-if TYPE_CHECKING:
-    from cli.commands.agent.watches import Watchers
-    from node.processes.startup.installation import Installation
+lazy from cli.commands.agent.watches import Watchers, local_api_address, parse_watches
+lazy from node.processes.startup.installation import Installation
 
 log = logging.getLogger("lictor.node")
 
@@ -29,8 +24,6 @@ class Watching:
             if self._watchers is not None:
                 self._watchers.replace([])
             return
-        from cli.commands.agent.watches import Watchers, local_api_address, parse_watches  # other agents save memory
-
         for warning in definitions.warnings:
             log.warning("configuration: %s", warning)
         if self._watchers is None:

@@ -1,7 +1,5 @@
 """Translates the Kubernetes service accounts in files, so that their rows compare equal to the stored ones."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import msgspec

@@ -1,7 +1,5 @@
 """What the proxies must apply after a plan has been written."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cli.api.narrowing import Scope, of_any, of_change, of_services, of_unknown_change, union

@@ -4,8 +4,6 @@ These commands treat each intention as one object (a `Row`), and the entry's own
 are written in a ``service-intentions`` entry, with or without ``Sources``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial

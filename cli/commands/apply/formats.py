@@ -1,7 +1,5 @@
 """Reads and writes documents in HCL, YAML and JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -10,6 +8,8 @@ from decimal import Decimal
 from functools import cache
 from pathlib import Path
 from typing import Any
+
+lazy import yaml
 
 from cli.commands.apply.yaml_aliases import AliasBudget, TooRepetitive
 from cli.errors import UsageError
@@ -69,8 +69,6 @@ def _detect_format(text: str) -> str:
 
 
 def _yaml_documents(text: str, name: str) -> list[Any]:
-    import yaml
-
     try:
         documents = [document for document in yaml.load_all(text, _loader()) if document is not None]
     except TooRepetitive as error:
@@ -85,7 +83,6 @@ def _yaml_documents(text: str, name: str) -> list[Any]:
 @cache
 def _loader() -> Any:
     """Return a YAML 1.2 core schema loader, in which ``no`` and ``12:30`` are strings. It rejects duplicate keys."""
-    import yaml
 
     class Loader(yaml.SafeLoader):  # type: ignore[misc]  # the package has no types
         yaml_implicit_resolvers: dict[str, Any] = {}
@@ -138,7 +135,6 @@ def _serialize(document: Mapping[str, Any], kind: str) -> str:
         return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
     if kind == HCL:
         return "\n".join(_hcl_sections(document)) or "# Nothing to export.\n"
-    import yaml
 
     class Dumper(yaml.SafeDumper):  # type: ignore[misc]
         def ignore_aliases(self, data: Any) -> bool:

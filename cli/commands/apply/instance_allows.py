@@ -3,8 +3,6 @@
 The leader has the same rule, but ``lictor apply`` sends it an entry as single intentions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -13,6 +11,7 @@ from cli.errors import CliError
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, batch_operation
 from raftstate.model.rows.intention import Intention
+lazy from raftstate.state.instance_allows import contradiction
 
 
 def reject_contradictions(desired: DesiredState, changes: Sequence[Change], existing: Sequence[Row]) -> None:
@@ -25,8 +24,6 @@ def reject_contradictions(desired: DesiredState, changes: Sequence[Change], exis
             to_instances.setdefault(service, []).extend(rows)
     if not to_instances:
         return
-    from raftstate.state.instance_allows import contradiction  # a slow import
-
     result: dict[str, Row | None] = {row.name: row for row in existing if row.kind == INTENTION}
     result |= {change.row.name: change.after for change in changes if change.row.kind == INTENTION}
     before = _by_destination(existing)

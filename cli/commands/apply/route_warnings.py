@@ -1,26 +1,22 @@
 """Warns, in ``validate``, ``import`` and ``migrate check``, where Consul would treat a request differently."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from node.api.desired_state.rows import Row
 from raftstate.model.values.input_warnings import warn
+lazy from raftstate.entries.consul_differences import routing_differences
+lazy from raftstate.entries.consul_meanings import other_meanings, overridden_by_splits
 
 
 def warn_of_routing_differences(rows: Iterable[Row]) -> None:
     """Compare the ``http-route`` entries among valid rows."""
     if routes := {row.name: row.fields for row in rows if row.kind == "http-route"}:
-        from raftstate.entries.consul_differences import routing_differences  # the entry schemas are slow to import
-
         for text in routing_differences(routes):
             warn(text)
 
 
 def changed_meanings(rows: Sequence[Row], *, default_allow: bool) -> list[str]:
     """Describe the valid rows from Consul that will mean something else, each with the edit that prevents it."""
-    from raftstate.entries.consul_meanings import other_meanings, overridden_by_splits
-
     texts = [
         text for row in rows for text in other_meanings(row.kind, row.name, row.fields, default_allow=default_allow)
     ]

@@ -1,7 +1,5 @@
 """Finds changed secrets for ``lictor apply``. The API never returns a secret, so the agent compares them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cli.api.client import Api

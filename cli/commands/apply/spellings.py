@@ -1,7 +1,5 @@
 """Lets ``lictor apply`` replace an entry that is stored in another spelling, as ``config write`` does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cli.api.client import Api

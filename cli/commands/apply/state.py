@@ -1,7 +1,5 @@
 """Reads a cluster's current state for ``lictor apply`` and ``lictor export``, as one `Row` for each object."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import re

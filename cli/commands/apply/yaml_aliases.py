@@ -1,7 +1,5 @@
 """Limits how much the aliases of a YAML file may repeat. Aliases of aliases grow exponentially. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.model.values.bounds import TOO_DEEP

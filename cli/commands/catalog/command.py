@@ -1,18 +1,13 @@
 """``lictor catalog``: nodes, services and instances of the whole cluster."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import echo, note, one_line, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
-
-if TYPE_CHECKING:
-    from node.api.client.results import CatalogServiceRow, ExternalCheck, ExternalNode, NodeRow
-
+lazy from node.api.client.results import CatalogServiceRow, ExternalCheck, ExternalNode, NodeRow
 
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")

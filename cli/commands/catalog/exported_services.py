@@ -1,8 +1,6 @@
 """``lictor services export``, and the lists of the services that are exported to and imported from peers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -13,10 +11,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
 from cli.terminal.rows import Columns, or_dash, print_rows
 from raftstate.model.rows.peering import ROUTING_FIELD
-
-if TYPE_CHECKING:
-    from node.api.client.results import ExportedServiceRow, ImportedServiceRow
-
+lazy from node.api.client.results import ExportedServiceRow, ImportedServiceRow
 
 ATTEMPTS = 5
 _NAME = Flag("name", "the service, or * for all", "NAME", required=True)

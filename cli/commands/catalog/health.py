@@ -1,19 +1,12 @@
 """``lictor health``: the instances of a service, or all checks, with their status."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from cli.api.client import READ_FLAGS, Api
 from cli.commands.catalog.command import not_registered
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:
-    from node.api.client.results import Check, HealthRow
-
+lazy from node.api.client.results import Check, HealthRow
 
 _COLOURS = {"passing": "green", "warning": "yellow", "critical": "red"}
 OUTPUT_CHARS = 60

@@ -1,10 +1,8 @@
 """``lictor services``: the services that the agent registers for its host."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
@@ -21,10 +19,10 @@ from cli.terminal.output import Styled, echo, note, one_line, print_json, print_
 from cli.terminal.rows import print_if_json
 from node.host.paths import exists
 from raftstate.model.values.address import parse_address
-
-if TYPE_CHECKING:
-    from node.api.client.results import PairTraffic
-
+lazy from node.api.client.results import PairTraffic
+lazy from node.config.definitions.files import duplicate_warnings, from_file
+lazy from node.config.definitions.services_and_checks import ServiceDefinition
+lazy from raftstate.model.proxy.settings import resolve_settings
 
 _DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
@@ -116,9 +114,6 @@ def register(args: Args) -> None:
         raise UsageError("lictor services register: give either -name NAME or definition files")
     if args.positional:
         args.reject(_DEFINITION_FLAGS, f"set this in {args.positional[0]}, or use -name without a file")
-    from node.config.definitions.files import duplicate_warnings, from_file
-    from node.config.definitions.services_and_checks import ServiceDefinition
-
     from_files = [from_file(item, ServiceDefinition) for path in args.positional for item in read_definitions(path)]
     for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in from_files):
         note(f"Warning: {warning}")
@@ -229,8 +224,6 @@ def show(args: Args) -> None:
 
 def _protocols(api: Api, name: str, defaults: Mapping[str, Any]) -> str:
     """Return a service's protocol. Its sidecars' registrations can override the entries."""
-    from raftstate.model.proxy.settings import resolve_settings  # the other commands start faster without msgspec
-
     proxy_defaults = api.config.entry("proxy-defaults", "global").find()
     configs = [(row["Service"].get("Proxy") or {}).get("Config") for row in api.health.proxies(name).rows()]
     protocols = {resolve_settings(config, defaults, proxy_defaults).protocol for config in configs or [None]}

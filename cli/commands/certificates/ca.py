@@ -1,9 +1,6 @@
 """``lictor ca``: the CA that signs service certificates."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.commands.certificates.leaked_root import WAIT_FLAG, follow_replacement, start_replacement
@@ -14,9 +11,8 @@ from cli.terminal.output import echo, note, one_line, print_json, print_table
 from cli.terminal.rows import ALWAYS_JSON, PRINT_JSON, print_if_json
 from node.errors import Refused
 from raftstate.model.values.times import expiry_date, parse_time
-
-if TYPE_CHECKING:
-    from node.api.client.results import OldRoots, RootRow
+lazy from node.api.client.results import OldRoots, RootRow
+lazy from node.security.ca.bundles import parse_bundle, to_pem
 
 commands = Commands()
 
@@ -121,8 +117,6 @@ def csr(args: Args) -> None:
 
 def _read_certificates(source: str) -> str:
     """Return a file's certificates in PEM. Raises CliError."""
-    from node.security.ca.bundles import parse_bundle, to_pem
-
     try:
         return to_pem(parse_bundle(read_bytes(source)))
     except Refused as error:

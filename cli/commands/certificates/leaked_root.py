@@ -1,9 +1,6 @@
 """``lictor ca rotate -leaked``: starts the replacement, and waits until the leader has finished it."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.enforcement import CONFIRM_FLAG, DEFAULT_WAIT_S, print_report, repetition, wait_for_proxies
@@ -14,9 +11,7 @@ from cli.terminal.output import echo, name_list, one_line
 from cli.terminal.progress import Progress
 from node.waiting import polls
 from raftstate.model.rows.certificates import RENEWING
-
-if TYPE_CHECKING:
-    from node.api.client.results import CARoot, RootClients
+lazy from node.api.client.results import CARoot, RootClients
 
 WAIT_S = 60.0
 POLL_S = 0.25

@@ -1,7 +1,5 @@
 """``lictor tls``: node certificates for a cluster on several hosts. ``lictor cluster up`` does not need it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,6 +14,18 @@ from cli.terminal.progress import Progress
 from node.config.toml_text import parse_toml
 from node.host.paths import exists
 from node.waiting import polls
+lazy from node.config.settings import CLIENT
+lazy from node.host.files import write_public
+lazy from node.security.tls.certificates import (
+    create_cluster_key,
+    create_csr,
+    create_node_ca,
+    issue_https_cert,
+    issue_node_cert,
+    require_node,
+    write_pair,
+)
+lazy from node.security.tls.contexts import TlsFiles
 
 DEFAULT_DIR = "tls"
 _STEPS = {"trust": "Distributing the new CA", "retire": "Issuing certificates", "": "Dropping the old CA"}
@@ -29,8 +39,6 @@ commands = Commands()
 @commands.add("tls ca create", _DIR, example="-dir tls")
 def create_ca(args: Args) -> None:
     """Create the node CA and the cluster key."""
-    from node.security.tls.certificates import create_cluster_key, create_node_ca
-
     directory = Path(args.text("dir", DEFAULT_DIR))
     files = create_node_ca(directory)
     cluster_key = create_cluster_key(directory)
@@ -133,9 +141,6 @@ def ca_status(args: Args) -> None:
 
 def create_https_cert(args: Args) -> None:
     """Issue the certificate for a node's HTTPS API."""
-    from node.security.tls.certificates import issue_https_cert
-    from node.security.tls.contexts import TlsFiles
-
     directory = Path(args.text("dir", DEFAULT_DIR))
     node = args.text("node")
     names = (*args.texts("additional-dnsname"), *args.texts("additional-ipaddress"))
@@ -149,11 +154,6 @@ def create_https_cert(args: Args) -> None:
 
 def _request_https_cert(args: Args, directory: Path, node: str, names: Sequence[str]) -> tuple[Path, Path]:
     """Have the servers sign the certificate, since they all have the CA's key."""
-    from node.config.settings import CLIENT
-    from node.host.files import write_public
-    from node.security.tls.certificates import create_csr, require_node, write_pair
-    from node.security.tls.contexts import TlsFiles
-
     require_node(node, CLIENT)
     files = TlsFiles(directory)
     key, csr = create_csr(node)
@@ -192,8 +192,6 @@ def create_cert(args: Args) -> None:
         return
     if args.given("additional-dnsname") or args.given("additional-ipaddress"):
         raise UsageError("lictor tls cert create: additional names are only for HTTPS certificates: add -https")
-    from node.security.tls.certificates import issue_node_cert
-
     role = args.text("role")
     if args.boolean("server") or args.boolean("client"):
         given_flags = [word for word in ("server", "client") if args.boolean(word)]

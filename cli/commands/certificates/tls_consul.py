@@ -3,8 +3,6 @@
 These commands exist only when run as ``consul``; ``lictor tls`` creates node certificates.
 """
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 
@@ -13,6 +11,9 @@ from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import echo
 from node.host.paths import exists
 from raftstate.clock import utc_now
+lazy from cli.terminal.output_files import write_output, write_secret
+lazy from node.host.x509 import key_pem
+lazy from node.security.tls.certificates import certificate_pem, generate_ca, issue_named_cert
 
 CA_DAYS = 1825
 CERT_DAYS = 365
@@ -36,10 +37,6 @@ def _require_absent(*paths: Path) -> None:
 )
 def create_ca(args: Args) -> None:
     """Create a CA in the current directory."""
-    from cli.terminal.output_files import write_output, write_secret
-    from node.host.x509 import key_pem
-    from node.security.tls.certificates import certificate_pem, generate_ca
-
     domain = args.text("domain", "consul")
     cert = Path(f"{domain}-agent-ca.pem")
     key = Path(f"{domain}-agent-ca-key.pem")
@@ -73,9 +70,6 @@ def create_cert(args: Args) -> None:
 
     Lictor nodes get their certificates for node-to-node traffic when they join.
     """
-    from cli.terminal.output_files import write_output, write_secret
-    from node.security.tls.certificates import issue_named_cert
-
     roles = [role for role in ("server", "client", "cli") if args.boolean(role)]
     if len(roles) != 1:
         raise UsageError("consul tls cert create: give one of -server, -client and -cli")

@@ -3,8 +3,6 @@
 They count and measure. Causes and remedies come from the diagnosis; see `cli.commands.check.diagnosis`.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -16,20 +14,20 @@ from cli.terminal.output import name_list
 from raftstate.model.rows.catalog import NODE_WARNING
 from raftstate.model.rows.new_defaults import undecided
 from raftstate.model.values.address import host_port, partition_address
+lazy from node.api.client.results import (
+    AgentSelf,
+    AutopilotHealth,
+    CatalogServiceRow,
+    Check,
+    MemberRow,
+    MeshTraffic,
+    PortProbe,
+    Roots,
+)
+lazy from node.api.client.subjects.config import Entry
 
 if TYPE_CHECKING:
     from cli.commands.observe.overview import Status
-    from node.api.client.results import (
-        AgentSelf,
-        AutopilotHealth,
-        CatalogServiceRow,
-        Check,
-        MemberRow,
-        MeshTraffic,
-        PortProbe,
-        Roots,
-    )
-    from node.api.client.subjects.config import Entry
 
 
 UNKNOWN_STATUS = 0

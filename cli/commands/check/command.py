@@ -1,13 +1,10 @@
 """``lictor check``: prints one line per check, with a hint for each failure."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cli.api.client import API_FLAGS, Api
@@ -35,10 +32,7 @@ from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import PERMISSION_DENIED
 from raftstate.model.values.address import LOOPBACK
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentSelf, MemberRow
-
+lazy from node.api.client.results import AgentSelf, MemberRow
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 

@@ -1,16 +1,11 @@
 """Assigns the problems of ``lictor status`` to the checks, so that both name the same causes and remedies. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding
 from node.observability.diagnosis.findings import Severity
-
-if TYPE_CHECKING:
-    from node.api.client.results import Problem
+lazy from node.api.client.results import Problem
 
 SEE_STATUS = "for the cause and the fix: lictor status"
 _CHECKS = {

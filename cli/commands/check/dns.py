@@ -1,9 +1,9 @@
 """The check of the local agent's DNS server. The agent has responded, so it runs and has bound its DNS port."""
 
-from __future__ import annotations
-
 import asyncio
 import os
+
+lazy from dnslib import RCODE, DNSRecord
 
 from cli.api.host_defaults import is_set_up
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding
@@ -21,8 +21,6 @@ SETUP_HINT = ". On a server, repeating its lictor setup command does that"
 
 def check_dns(port: int, address: str, *, has_acls: bool = False) -> Finding:
     """Check that the agent's DNS resolves the servers."""
-    from dnslib import RCODE, DNSRecord
-
     where = host_port(address, port)
     try:
         question = DNSRecord.question("consul.service.consul")

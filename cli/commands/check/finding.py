@@ -1,7 +1,5 @@
 """The result of one check: a line of ``lictor check``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

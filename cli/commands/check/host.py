@@ -1,7 +1,5 @@
 """Host checks that need no agent: limits, clock, disk, ports, certificates and connectivity to the servers."""
 
-from __future__ import annotations
-
 import ctypes
 import datetime
 import errno
@@ -15,16 +13,20 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy from cryptography import x509
+lazy from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+lazy from cryptography.x509 import Certificate
 
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.local.cluster.ports import node_ports, owner_of
 from node.config.settings import ClusterConfig, NodeConfig
 from node.host.free_ports import bind_error, socket_types
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:
-    from cryptography.x509 import Certificate
+lazy from node.errors import PkiError
+lazy from node.security.tls.contexts import TlsFiles, require_private_file
+lazy from node.security.tls.expiry import datacenter_error
+lazy from node.security.tls.https import https_key_pair
 
 OPEN_FILES_MIN = 65_536
 """The limit that the package's systemd units set."""
@@ -181,13 +183,6 @@ def dial(address: str, port: int, timeout_s: float) -> int:
 
 def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime) -> Finding:
     """Check a node's certificate file."""
-    from cryptography import x509
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
-    from node.errors import PkiError
-    from node.security.tls.contexts import TlsFiles, require_private_file
-    from node.security.tls.expiry import datacenter_error
-
     files = TlsFiles(config.tls_dir)
     create_command = f"lictor tls cert create -node {node.name} -role {node.role} -dc {config.datacenter}"
     try:
@@ -224,11 +219,6 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
 
 def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
     """Check the certificate and key of a node's HTTPS API."""
-    from cryptography import x509
-
-    from node.errors import PkiError
-    from node.security.tls.https import https_key_pair
-
     cert_file, key_file = node.https_files
     if os.path.exists(key_file) and not os.access(key_file, os.R_OK):
         return Finding("HTTPS", SKIPPED, f"{key_file} cannot be read", "run this as root")

@@ -1,7 +1,5 @@
 """Checks whether this user can run ``lictor connect -transparent`` on this host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding

@@ -1,7 +1,5 @@
 """``lictor completion``: shell completion scripts, generated from the command declarations."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,6 +9,7 @@ from cli.command_table import load
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Command, Commands, Flag
 from cli.terminal.output import echo
+lazy from cli.commands.completion.names import names_for
 
 Choice = tuple[str, str]
 """A completion candidate and its description."""
@@ -228,7 +227,5 @@ def completion(args: Args) -> None:
 @commands.add("completion names", arguments="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
 def names(args: Args) -> None:
     """Print the names to offer for a partial command line. The completion scripts call this."""
-    from cli.commands.completion.names import names_for  # generating a script does not need the API client
-
     for name in names_for(" ".join(args.positional)):
         echo(name)

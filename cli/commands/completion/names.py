@@ -1,7 +1,5 @@
 """The names that shell completion offers. The user is waiting, so none are offered if the agent is slow."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import threading
@@ -13,6 +11,8 @@ from cli.api.client import Api
 from cli.api.connection import CONNECTION_FLAGS
 from cli.errors import UserFacingError
 from cli.terminal.flags import Args
+lazy from cli.api.local_nodes import default_directory
+lazy from cli.local.cluster.layout import Layout
 
 TIMEOUT_S = 1.0
 _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)
@@ -54,9 +54,6 @@ def _fetch(words: list[str]) -> list[str]:
 
 def _processes(directory: str) -> list[str]:
     """Return the names by which ``lictor cluster`` selects the processes in a directory."""
-    from cli.api.local_nodes import default_directory
-    from cli.local.cluster.layout import Layout
-
     layout = Layout(Path(directory or default_directory()))
     if datacenters := layout.datacenters:
         return [*datacenters, *(f"{node}.{name}" for name, item in datacenters.items() for node in item.load().nodes)]

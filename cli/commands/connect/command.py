@@ -1,12 +1,10 @@
 """``lictor connect``: run a sidecar for a service's instance, and optionally start its app."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -57,11 +55,18 @@ from raftstate.model.proxy.local_sidecars import PortClaim
 from raftstate.model.rows.app_check import APP_CHECK, APP_CHECK_PREFIX
 from raftstate.model.rows.catalog import SIDECAR_CHECK
 from raftstate.model.values.address import LOOPBACK, is_ip, parse_address
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow
-    from node.processes.sidecar.plan import SidecarPlan
-    from proxy.roles.options import SidecarOptions
+lazy from node.api.client.results import AgentServiceRow
+lazy from node.processes.sidecar.plan import SidecarPlan
+lazy from node.processes.sidecar.ports import (
+    registered_ports,
+    require_unclaimed,
+    sidecar_ports,
+    standby_ports,
+    upstream_claim,
+    warn_of_held_ports,
+)
+lazy from node.processes.sidecar.process import run_sidecar
+lazy from proxy.roles.options import SidecarOptions
 
 _DETAILS = """
 -upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if
@@ -289,8 +294,6 @@ def _connect(args: Args) -> int:
     api = retrying_api(args)
     plan = replace(_plan(args, api), wait_s=api.retry_for_s)
 
-    from node.processes.sidecar.process import run_sidecar
-
     return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
 
@@ -347,16 +350,6 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
     needs_ttl_check = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
     if needs_ttl_check:
         register_check(api, instance)
-
-    from node.processes.sidecar.plan import SidecarPlan
-    from node.processes.sidecar.ports import (
-        registered_ports,
-        require_unclaimed,
-        sidecar_ports,
-        standby_ports,
-        upstream_claim,
-        warn_of_held_ports,
-    )
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or app["Address"]

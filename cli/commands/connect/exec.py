@@ -1,7 +1,5 @@
 """``lictor exec``: runs a command in the namespaces of an app behind a transparent proxy."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

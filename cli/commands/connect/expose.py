@@ -1,18 +1,13 @@
 """``lictor connect expose``: exposes a service through an ingress gateway listener."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo
 from raftstate.model.rows.catalog import KIND_INGRESS_GATEWAY
-
-if TYPE_CHECKING:
-    from node.api.client.results import IntentionRow
-
+lazy from node.api.client.results import IntentionRow
 
 commands = Commands()
 

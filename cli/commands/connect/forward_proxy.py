@@ -1,18 +1,14 @@
 """The flags with which a terminating gateway reaches external services through a forward proxy."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Flag
 from node.host.pipes import rereadable
 from proxy.net.no_proxy import parse_no_proxy
-
-if TYPE_CHECKING:
-    from proxy.clusters.external.forward_proxy import ForwardProxy
+lazy from proxy.clusters.external.forward_proxy import ForwardProxy, parse_url
+lazy from proxy.clusters.external.tunnel import read_credentials
 
 FORWARD_PROXY_FLAGS = (
     Flag(
@@ -28,9 +24,6 @@ FORWARD_PROXY_FLAGS = (
 
 def forward_proxy_from_args(args: Args) -> ForwardProxy | None:
     """Return the forward proxy from the flags and the environment, if there is one. Raises UserFacingError."""
-    from proxy.clusters.external.forward_proxy import parse_url
-    from proxy.clusters.external.tunnel import read_credentials
-
     flag_url = args.text("forward-proxy")
     url = flag_url or os.environ.get("LICTOR_FORWARD_PROXY", "")
     if not url:

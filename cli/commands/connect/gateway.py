@@ -1,11 +1,9 @@
 """``lictor gateway``: runs an ingress, terminating or mesh gateway."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import GATEWAY_NAME, token_file_of
@@ -41,9 +39,11 @@ from raftstate.model.rows.catalog import (
 )
 from raftstate.model.rows.mesh_gateway import HostPort
 from raftstate.model.values.address import is_ip
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow
+lazy from node.api.client.results import AgentServiceRow
+lazy from node.processes.sidecar.plan import SidecarPlan
+lazy from node.processes.sidecar.ports import PortChoice, registered_ports
+lazy from node.processes.sidecar.process import run_sidecar
+lazy from node.processes.sidecar.public_address import PublicAddress, public_address
 
 commands = Commands()
 
@@ -152,11 +152,6 @@ def run_gateway(
     If ``kind`` is empty, the kind of the gateway's configuration entry is used. If ``registers`` is false, the
     instance must already be registered, and stays registered on exit.
     """
-    from node.processes.sidecar.plan import SidecarPlan
-    from node.processes.sidecar.ports import PortChoice, registered_ports
-    from node.processes.sidecar.process import run_sidecar
-    from node.processes.sidecar.public_address import PublicAddress, public_address
-
     args = with_host_token(args, instance, lambda reader: name)
     api = retrying_api(args)
     serving = serving_options(args, "lictor gateway")

@@ -5,8 +5,6 @@ the output. The task then runs ``lictor gateway -bootstrap-file``, which finds i
 token there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ACL token of a proxy on a host that `lictor setup` has set up."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable

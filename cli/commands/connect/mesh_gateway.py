@@ -3,20 +3,17 @@
 As in Consul, the registration has both. ``Proxy.Config`` can name the addresses to bind, as in Nomad's jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from cli.commands.connect.gateway_bootstrap import BIND_ADDRESSES, NO_DEFAULT_BIND, configured_binds
 from cli.errors import CliError, UsageError
 from raftstate.model.proxy.settings import resolve_settings
 from raftstate.model.rows.mesh_gateway import DEFAULT_PORT, HostPort
 from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address, parse_address
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow
-
+lazy from node.api.client.results import AgentServiceRow
+lazy from node.config.consul.addresses import BadAddress, expand_templates
+lazy from node.config.consul.this_host import interfaces
 
 BIND_TAGGED = "envoy_gateway_bind_tagged_addresses"
 EXPOSE_SERVERS_NOTE = (
@@ -45,9 +42,6 @@ def gateway_address(text: str, flag: str) -> HostPort:
 
 
 def _expand(text: str, flag: str) -> str:
-    from node.config.consul.addresses import BadAddress, expand_templates
-    from node.config.consul.this_host import interfaces  # psutil is slow to import
-
     try:
         return expand_templates(text, interfaces())
     except BadAddress as error:

@@ -1,7 +1,5 @@
 """The flags of ``lictor connect`` that put the app in a network namespace."""
 
-from __future__ import annotations
-
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag
 from proxy.transparent.settings import NamespaceSettings, parse_pass

@@ -1,7 +1,5 @@
 """The agents of a local cluster share one host, but each of them knows only the ports of its own sidecars."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """``lictor connect proxy``: runs the sidecar with the flags of Consul's built-in proxy."""
 
-from __future__ import annotations
-
 import json
 import math
 import tempfile

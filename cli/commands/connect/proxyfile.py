@@ -7,8 +7,6 @@
 Only ``name`` and ``port`` are required. All errors are reported at once, each with its path in the file.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from typing import Any
@@ -21,6 +19,7 @@ from node.processes.sidecar.service import ProxyService
 from node.processes.sidecar.upstreams import UpstreamSpec, parse_upstream
 from raftstate.model.rows.ports import ServicePort, default_port, port_name_problem, ports_from_pairs, ports_problem
 from raftstate.model.values.address import LOOPBACK, is_loopback
+lazy from proxy.clusters.settings import ignored_settings
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 _SERVICE_KEYS = (
@@ -83,8 +82,6 @@ class _Reader:
             self.fail(path, "must be an object")
             return {}
         if value:
-            from proxy.clusters.settings import ignored_settings
-
             for problem in ignored_settings(value):
                 self.fail(path, problem)
         return value

@@ -1,7 +1,5 @@
 """``lictor connect redirect-traffic``: sends a host's or an app's traffic through its sidecar."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

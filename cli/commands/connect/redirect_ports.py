@@ -4,15 +4,13 @@ Without servers, the configuration entries come from the agent's cache. That tak
 without them, which only a sidecar's is, so the last resort is a copy of the ports from the previous run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys
 from collections.abc import Mapping
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -24,10 +22,7 @@ from node.host.stored_files import json_of, read_or_ignore
 from node.processes.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached
 from proxy.redirect.registration import SidecarPorts, ports_of
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow, NodeServiceList, ServiceRow
-
+lazy from node.api.client.results import AgentServiceRow, NodeServiceList, ServiceRow
 
 WAIT_S = 60.0
 """The default of ``-wait``."""

@@ -3,8 +3,6 @@
 Other commands default to the host's best token, which on a server is a management token. A proxy never does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

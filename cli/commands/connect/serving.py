@@ -1,17 +1,13 @@
 """Flags that sidecars and gateways share: workers, metrics, access logs and tracing."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag, duration, port, ratio, whole_number
 from proxy.logs.formats import use_json
-
-if TYPE_CHECKING:
-    from proxy.roles.options import SidecarOptions
+lazy from proxy.roles.options import OFF, SidecarOptions
+lazy from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 
 SERVING_FLAGS = (
     Flag(
@@ -51,9 +47,6 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
 
     Headers for the collector come only from the environment, because they usually contain secrets.
     """
-    from proxy.roles.options import OFF, SidecarOptions
-    from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
-
     flag_endpoint = args.text("otlp-endpoint")
     sample_ratio = args.ratio("otlp-sample")
     endpoint = traces_url(flag_endpoint) if flag_endpoint else endpoint_of(os.environ)

@@ -1,19 +1,17 @@
 """The flags of the shared proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS
 from cli.commands.connect.serving import SERVING_FLAGS
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag
 from node.api.client.client import ApiClient
-
-if TYPE_CHECKING:
-    from node.processes.sidecar.plan import SidecarPlan
-    from proxy.roles.options import SidecarOptions
+lazy from cli.commands.connect.service_tokens import ServiceTokens
+lazy from node.processes.sidecar.plan import SidecarPlan
+lazy from node.processes.sidecar.shared.process import run_shared_proxy
+lazy from node.processes.sidecar.shared.settings import SharedSettings
+lazy from proxy.roles.options import SidecarOptions
 
 FLAGS = (
     Flag("all", "run every registered sidecar of this agent in one process, and follow registrations", switch=True),
@@ -52,10 +50,6 @@ def is_shared(args: Args) -> bool:
 
 def run(args: Args, options: SidecarOptions, plan_of: Callable[[Args, ApiClient], SidecarPlan]) -> int:
     """Run the shared proxy. ``plan_of`` returns the plan for the flags of one sidecar."""
-    from cli.commands.connect.service_tokens import ServiceTokens
-    from node.processes.sidecar.shared.process import run_shared_proxy
-    from node.processes.sidecar.shared.settings import SharedSettings
-
     settings = SharedSettings(
         tokens=ServiceTokens(args),
         plan_of=lambda instance, api: plan_of(args.with_values({"sidecar-for": instance, "metrics-addr": ""}), api),

@@ -1,7 +1,5 @@
 """The API client of a command that may run at boot, before the agent has started."""
 
-from __future__ import annotations
-
 import math
 
 from cli.api.client import Api

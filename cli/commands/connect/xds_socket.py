@@ -1,7 +1,5 @@
 """Finds the Unix socket on which an agent serves xDS, beside the one on which a command has reached its API."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

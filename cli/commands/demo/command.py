@@ -1,7 +1,5 @@
 """``lictor demo``: demonstrates the mesh on this machine. Every step is verified, and a failure exits with 1."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The instructions that ``lictor demo -keep`` prints."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

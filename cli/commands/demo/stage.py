@@ -3,8 +3,6 @@
 Every process that the demo starts is stopped at the end, even after Ctrl-C.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

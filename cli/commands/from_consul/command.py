@@ -1,7 +1,5 @@
 """``lictor import``: imports a Consul cluster's data, once or continuously."""
 
-from __future__ import annotations
-
 import datetime
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Reads Consul's default policies from its agent's ``DebugConfig``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

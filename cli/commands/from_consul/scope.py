@@ -1,11 +1,8 @@
 """Checks that an import involves the clusters and datacenters that the user expects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.commands.operator.federation import replication_source
@@ -13,9 +10,7 @@ from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from node.migration.importing.importer import require_lictor
 from node.migration.importing.read import Source
 from node.multicluster.consul_fallback import FORWARDED_HEADER
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentConfig
+lazy from node.api.client.results import AgentConfig
 
 
 def without_fallback(new: Api) -> Api:

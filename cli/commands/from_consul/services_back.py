@@ -4,11 +4,9 @@ Datacenters that still run Consul find them there. Each node is registered as an
 because Consul's leader would remove, or mark as failed, a node that has the same name as a departed Consul agent.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.errors import CliError, Rejected
@@ -21,10 +19,7 @@ from node.migration.importing.importer import require_lictor
 from node.migration.importing.rows import COPY_META, NODE, Skipped, agent_nodes
 from node.migration.importing.write import write_node
 from raftstate.model.rows.catalog import NODE_WARNING
-
-if TYPE_CHECKING:
-    from node.api.client.results import Check, NodeRow, ServiceRow
-
+lazy from node.api.client.results import Check, NodeRow, ServiceRow
 
 NODE_SUFFIX = "-lictor"
 CHECK_PREFIX = "lictor:"

@@ -1,9 +1,5 @@
 """``lictor history``: what has changed, when, and by whom."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
@@ -17,9 +13,7 @@ from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import SEARCH_S
 from node.backend.protocol.audit_log_rpcs import Actor
 from raftstate.model.rows.new_defaults import HISTORY_VALUES
-
-if TYPE_CHECKING:
-    from node.api.client.results import HistoryEntry, HistoryListing
+lazy from node.api.client.results import HistoryEntry, HistoryListing
 
 _PREFIX = Flag("prefix", "the objects whose ID starts with this, such as key/app/ or policy/", "TEXT")
 

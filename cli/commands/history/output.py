@@ -1,15 +1,10 @@
 """What ``lictor history`` and ``lictor undo`` both print."""
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from cli.terminal.output import Styled, echo, one_line
 from node.backend.protocol.history_rpcs import NOT_KEPT, WITHHELD
-
-if TYPE_CHECKING:
-    from node.api.client.results import HistoryChange
+lazy from node.api.client.results import HistoryChange
 
 _COLOURS = {
     **dict.fromkeys(("+", "created", "create", "registered", "passing", "promoted", "elected", "regained"), "green"),

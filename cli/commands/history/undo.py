@@ -1,12 +1,9 @@
 """``lictor undo``: reverts a write from the history, or returns objects to a time."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
@@ -20,9 +17,7 @@ from cli.terminal.output import Styled, echo, note, one_line
 from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import UNDO_S
-
-if TYPE_CHECKING:
-    from node.api.client.results import HistoryChange, Obstacle, UndoResult
+lazy from node.api.client.results import HistoryChange, Obstacle, UndoResult
 
 _ID = re.compile(r"[0-9]+-[0-9a-f]{8}", re.IGNORECASE)
 

@@ -1,7 +1,5 @@
 """The files of ``lictor intentions simulate -accept``: the ``depends`` rows that a team has reviewed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

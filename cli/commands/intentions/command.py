@@ -5,12 +5,12 @@ A source in a peer is ``peer:PEER/SERVICE`` or ``peer:PEER/*``.
 A Kubernetes service account is ``NAMESPACE/ACCOUNT``.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import msgspec
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -30,10 +30,8 @@ from raftstate.model import reason_codes as reasons
 from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
 from raftstate.model.values.uuids import UUID
 from raftstate.model.values.wording import describe_ports
-
-if TYPE_CHECKING:
-    from node.api.client.results import IntentionCheck, IntentionRow
-
+lazy from node.api.client.results import IntentionCheck, IntentionRow
+lazy from raftstate.model.rows.verb_flag import verbs_to_permissions
 
 _SOURCE_DESTINATION_FLAGS = (
     Flag(
@@ -97,10 +95,6 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             raise UsageError(
                 "lictor intentions create: -verb lists the allowed methods, so it cannot be used with -deny"
             )
-        import msgspec
-
-        from raftstate.model.rows.verb_flag import verbs_to_permissions
-
         try:
             permissions = verbs_to_permissions(args.text("verb"))
         except ValueError as error:

@@ -1,7 +1,5 @@
 """Describes an intention's permissions and JWT requirements for people. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``lictor intentions confirm``: repeats the wait of a command that has narrowed access."""
 
-from __future__ import annotations
-
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, DEFAULT_WAIT_S, print_report, wait_for_proxies
 from cli.api.narrowing import ALL, Scope, of_services, union

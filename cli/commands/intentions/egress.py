@@ -1,9 +1,7 @@
 """The part of ``lictor intentions learn`` that covers connections which leave the mesh."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.errors import UsageError
@@ -18,10 +16,7 @@ from node.observability.traffic.egress import (
 )
 from node.observability.traffic.merge import time_text
 from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY
-
-if TYPE_CHECKING:
-    from node.api.client.results import MeshSeen
-
+lazy from node.api.client.results import MeshSeen
 
 DEFAULT_GATEWAY = "egress"
 

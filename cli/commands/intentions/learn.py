@@ -1,12 +1,10 @@
 """``lictor intentions learn``: derive intentions from the observed calls."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
@@ -16,12 +14,25 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, print_document, print_table
 from node.api.client.subject import LARGE_RECORD_S
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
-    from cli.commands.intentions.safe_plan import SafePlan
-    from node.api.client.results import MeshSeen, SeenPair
-    from node.api.desired_state.plan import Change
-    from node.api.desired_state.rows import Row
+lazy from cli.api.undo_hint import undoable
+lazy from cli.commands.apply.command import print_changes, write
+lazy from cli.commands.apply.enforcement import scope_of
+lazy from cli.commands.apply.formats import SUFFIXES, write_document
+lazy from cli.commands.intentions.egress import plan_egress
+lazy from cli.commands.intentions.routes import GivenRoutes, literal_notes
+lazy from cli.commands.intentions.safe_plan import SafePlan
+lazy from cli.terminal.input.files import JSON
+lazy from cli.terminal.progress import Progress
+lazy from node.api.client.results import MeshSeen, SeenPair
+lazy from node.api.desired_state.batches import split_batches
+lazy from node.api.desired_state.plan import Change, plan
+lazy from node.api.desired_state.rows import INTENTION, DesiredState, Row, to_document
+lazy from node.observability.traffic.learn import has_named_requests, last_unknown_request, summarized
+lazy from node.observability.traffic.merge import time_text
+lazy from node.observability.traffic.recent_calls import is_recent
+lazy from raftstate.model.rows.intention import peer_reference
+lazy from raftstate.model.values.identity import Identity
+lazy from raftstate.state.intentions import PERMISSIONS_MAX
 
 ACTION_CHARS_MIN = 16
 PIPE_COLUMNS = 120
@@ -52,16 +63,6 @@ def learn(args: Args) -> None:
     give the routes. If paths seem to have names, -apply needs routes or -literal for that service. Otherwise it skips
     the service, and exits with 1. See docs/reference/predictions.md.
     """
-    from cli.commands.apply.formats import SUFFIXES, write_document
-    from cli.commands.intentions.egress import plan_egress
-    from cli.commands.intentions.routes import GivenRoutes, literal_notes
-    from cli.commands.intentions.safe_plan import SafePlan
-    from cli.terminal.input.files import JSON
-    from cli.terminal.progress import Progress
-    from node.api.desired_state.plan import plan
-    from node.api.desired_state.rows import INTENTION, DesiredState, to_document
-    from node.observability.traffic.learn import summarized
-
     kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
         raise UsageError(f"lictor intentions learn: -format must be hcl, yaml or json, not {kind!r}")
@@ -115,11 +116,6 @@ def learn(args: Args) -> None:
 
 
 def _apply(args: Args, api: Api, changes: list[Change]) -> None:
-    from cli.api.undo_hint import undoable
-    from cli.commands.apply.command import print_changes, write
-    from cli.commands.apply.enforcement import scope_of
-    from node.api.desired_state.batches import split_batches
-
     print_changes(changes)
     if changes:
         with undoable(args, api, is_series=len(split_batches(changes)) > 1) as writer:
@@ -187,8 +183,6 @@ def _requests_of(permission: Mapping[str, Any]) -> str:
 
 def _evidence_notes(observed: MeshSeen, learned: SafePlan) -> Iterator[str]:
     """Yield what is not known about the calls, and which intentions are therefore kept."""
-    from node.observability.traffic.merge import time_text
-
     since = time_text(learned.since)
     if late := [f"{node} before {start}" for node, start in sorted(observed["Since"].items()) if start > since]:
         yield f"some calls are lost, and are not included: those to {name_list(late)}."
@@ -208,8 +202,6 @@ def _evidence_notes(observed: MeshSeen, learned: SafePlan) -> Iterator[str]:
 
 def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, pruned: bool) -> Iterator[str]:
     """Yield where the intentions allow less or more than was observed."""
-    from node.observability.traffic.merge import time_text
-
     fields = {row.name: row.fields for row in rows}
     pairs = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
     since = time_text(learned.since)
@@ -227,12 +219,6 @@ def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, prune
 
 def _whole_service_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row]) -> Iterator[str]:
     """Yield the pairs that are allowed every request, although their destination records paths."""
-    from node.observability.traffic.learn import has_named_requests, last_unknown_request
-    from node.observability.traffic.recent_calls import is_recent
-    from raftstate.model.rows.intention import peer_reference
-    from raftstate.model.values.identity import Identity
-    from raftstate.state.intentions import PERMISSIONS_MAX
-
     whole = {row.name for row in rows if row.fields.get("Action") == "allow" and not row.fields.get("Ports")}
     explained = {*learned.kept, *learned.skipped, *observed["Uncounted"]}
     unknown: dict[str, str] = {}

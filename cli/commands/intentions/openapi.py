@@ -1,7 +1,5 @@
 """Reads the routes of an OpenAPI 3 or Swagger 2 file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -3,11 +3,9 @@
 What a pair may call depends on its own intentions, and on those for ``*``. So each part repeats the latter.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.commands.intentions.prediction import simulation_of
@@ -23,9 +21,7 @@ from raftstate.model.rows.intention import WILDCARD, split_peer_reference
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.name_case import name_key
 from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
-
-if TYPE_CHECKING:
-    from node.api.client.results import Effect
+lazy from node.api.client.results import Effect
 
 PART_BYTES_MAX = 256 * 1024
 """A quarter of an agent's default limit. The rest is for what each part repeats."""

@@ -1,17 +1,14 @@
 """Asks the agent what a plan would do to the observed calls, for ``lictor intentions learn`` and ``simulate``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag, duration
-
-if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
-    from node.api.desired_state.plan import Change
+lazy from node.api.desired_state.plan import Change
+lazy from node.api.desired_state.rows import INTENTION, batch_operation
 
 REMEMBERED_S = 7 * 24 * 3600.0
 REPORTS_S = 4.5
@@ -40,8 +37,6 @@ def await_reports(api: Api) -> None:
 
 def simulation_of(changes: Iterable[Change], period_s: float) -> dict[str, Any]:
     """Return the body of ``/v1/mesh/simulate`` for the changes of intentions in a plan."""
-    from node.api.desired_state.rows import INTENTION, batch_operation
-
     of_intentions = [change for change in changes if change.row.kind == INTENTION]
     return {
         "Intentions": [batch_operation(change.after)["Intention"] for change in of_intentions if change.after],

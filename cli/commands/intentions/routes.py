@@ -1,7 +1,5 @@
 """The flags of ``lictor intentions learn`` that describe an API's routes, and its notes about them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set

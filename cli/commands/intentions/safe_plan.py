@@ -1,7 +1,5 @@
 """Simulates what ``lictor intentions learn`` has derived, and withdraws each change that might block a call."""
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,9 +1,8 @@
 """``lictor intentions simulate``: what a change of intentions would do to the observed calls."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
+lazy import dataclasses
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.starred_denials import refuse_in_plan
@@ -13,10 +12,16 @@ from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
 from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER, acceptance_id
-
-if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
-    from node.api.client.results import Effect
-    from node.api.desired_state.plan import Change
+lazy from cli.commands.apply.command import read_desired_state
+lazy from cli.commands.apply.entry_jwt import plan_with_entry_jwts
+lazy from cli.commands.apply.spellings import replaced_spellings
+lazy from cli.commands.apply.state import current_rows
+lazy from cli.commands.intentions.plan_parts import simulate_plan
+lazy from cli.terminal.progress import Progress
+lazy from node.api.client.results import Effect
+lazy from node.api.desired_state.plan import Change
+lazy from node.api.desired_state.rows import INTENTION
+lazy from raftstate.entries import stored_kinds
 
 EXIT_MAY_BLOCK = 2
 DEPENDS = "depends"
@@ -45,9 +50,6 @@ def simulate(args: Args) -> int:
     The files have the same format as for lictor apply. A change that is not known to be harmless, and that cannot be
     judged, has the effect depends. A note names the policies, roles and keys, which are not judged.
     """
-    from cli.commands.intentions.plan_parts import simulate_plan
-    from cli.terminal.progress import Progress
-
     default = args.text("default")
     if default not in ("", "allow", "deny"):
         raise UsageError(f"lictor intentions simulate: -default must be allow or deny, not {default!r}")
@@ -93,15 +95,6 @@ def simulate(args: Args) -> int:
 
 def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:
     """Return what ``lictor apply`` would change of intentions and entries, and the names of the other objects."""
-    import dataclasses
-
-    from cli.commands.apply.command import read_desired_state
-    from cli.commands.apply.entry_jwt import plan_with_entry_jwts
-    from cli.commands.apply.spellings import replaced_spellings
-    from cli.commands.apply.state import current_rows
-    from node.api.desired_state.rows import INTENTION
-    from raftstate.entries import stored_kinds
-
     prune = args.boolean("prune")
     files = read_desired_state(args.positional, api, prune=prune)
     kinds = files.kinds & {INTENTION, *stored_kinds()}
@@ -120,8 +113,6 @@ def _planned_changes(args: Args, api: Api) -> tuple[list[Change], list[str]]:
 
 
 def _of_entries(changes: list[Change]) -> list[Change]:
-    from raftstate.entries import stored_kinds
-
     return [change for change in changes if change.row.kind in stored_kinds()]
 
 

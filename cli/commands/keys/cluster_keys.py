@@ -1,10 +1,7 @@
 """``lictor operator keys``: the key ring that seals the secrets in the replicated state."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.outages import read_patiently
@@ -16,10 +13,7 @@ from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.keys import CHANGE_S
 from node.waiting import polls
-
-if TYPE_CHECKING:
-    from node.api.client.results import KeyRingStatus
-
+lazy from node.api.client.results import KeyRingStatus
 
 POLL_S = 0.5
 OUTAGE_S = 60.0

@@ -1,7 +1,5 @@
 """``lictor keygen``: generates the shared secret that authenticates a cluster's hosts."""
 
-from __future__ import annotations
-
 import base64
 import os
 

@@ -1,13 +1,10 @@
 """The recovery file: creating it, and using it to get the cluster's keys out of a snapshot."""
 
-from __future__ import annotations
-
 import base64
 import io
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.errors import CliError, Rejected, UsageError
@@ -16,20 +13,23 @@ from cli.terminal.output import note
 from node.api.client.client import ApiClient
 from node.host.paths import exists
 from node.host.pipes import rereadable
-
-if TYPE_CHECKING:
-    from node.security.ca.key_ring import KeyRing
-    from node.security.ca.recovery import RecoveryKey
-    from raftstate.model.rows.acl import Token
-    from raftstate.model.rows.cluster_keys import KeyState
+lazy from cli.terminal.output_files import write_secret
+lazy from node.errors import NodeError
+lazy from node.host.files import is_stream
+lazy from node.security.ca.key_ring import KeyRing, split_keys
+lazy from node.security.ca.recovery import RecoveryError, RecoveryKey
+lazy from node.security.tls.contexts import TlsFiles
+lazy from node.security.tls.node_ca import NodeCa
+lazy from node.server.backend.token_secrets import TokenSecrets
+lazy from raftstate.model.rows.acl import MANAGEMENT_ID, Token
+lazy from raftstate.model.rows.cluster_keys import NODE_CA_KEY, KeyState
+lazy from raftstate.state.snapshot import entries_in, key_states_in, tokens_in
 
 FILE_BYTES_MAX = 1 << 20
 
 
 def read_recovery_file(path: Path) -> RecoveryKey:
     """Raises :class:`UsageError`."""
-    from node.security.ca.recovery import RecoveryError, RecoveryKey
-
     try:
         with rereadable(path, FILE_BYTES_MAX).open("rb") as file:
             if os.fstat(file.fileno()).st_size > FILE_BYTES_MAX:
@@ -46,8 +46,6 @@ def ensure_recovery_file(api: ApiClient, path: Path, *, replace: bool = False) -
     The file is on disk before the cluster uses its key. Raises UserFacingError, also if the cluster has another
     recovery file and ``replace`` is not set.
     """
-    from node.security.ca.recovery import RecoveryKey
-
     is_new = not exists(path)
     key = RecoveryKey() if is_new else read_recovery_file(path)
     if is_new:
@@ -68,8 +66,6 @@ def recovery_key_of(api: ApiClient) -> bytes:
 
 def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
     """Return the content of a key file at the time of a snapshot; empty if the snapshot does not have it."""
-    from node.security.ca.recovery import RecoveryError
-
     try:
         return b"".join(key.decrypt(io.BytesIO(escrow))) if escrow else b""
     except RecoveryError as error:
@@ -78,8 +74,6 @@ def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
 
 def import_missing_keys(api: Api, keys: bytes) -> None:
     """Like `import_keys`, which needs every server, unless they have these keys."""
-    from node.security.ca.key_ring import split_keys
-
     if split_keys(keys).keys() - {key["ID"] for key in api.keys.status().fetch()["Keys"]}:
         api.keys.add(keys)
         note("Note: the servers now have the snapshot's old keys. Afterwards, run: lictor operator keys retire")
@@ -87,14 +81,6 @@ def import_missing_keys(api: Api, keys: bytes) -> None:
 
 def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Path | None = None) -> list[Path]:
     """Write a backup's key ring and node CA to a TLS directory, and a management token. Return the files."""
-    from node.errors import NodeError
-    from node.security.ca.key_ring import KeyRing
-    from node.security.tls.contexts import TlsFiles
-    from node.security.tls.node_ca import NodeCa
-    from raftstate.model.rows.acl import MANAGEMENT_ID
-    from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-    from raftstate.state.snapshot import entries_in, key_states_in, tokens_in
-
     states: list[KeyState] = []
     tokens: list[Token] = []
     node_cas: list[bytes] = []
@@ -127,8 +113,6 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
 
 
 def _management_secret(tokens: list[Token], ring: KeyRing) -> str:
-    from node.server.backend.token_secrets import TokenSecrets
-
     for token in sorted(tokens, key=lambda row: row.create_index):
         with suppress(ValueError):
             return TokenSecrets(ring).decrypt(token.accessor_id, token.sealed_secret)
@@ -137,9 +121,6 @@ def _management_secret(tokens: list[Token], ring: KeyRing) -> str:
 
 def _write(contents: dict[Path, bytes]) -> None:
     """Write files that only their owner can read, unless one exists with other content."""
-    from cli.terminal.output_files import write_secret
-    from node.host.files import is_stream
-
     try:
         for path, data in contents.items():
             if exists(path) and not is_stream(path) and path.read_bytes() != data:

@@ -1,10 +1,7 @@
 """``lictor secure``: starts the replacement of the keys that derive from ``encrypt``, and shows its progress."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.member_versions import ALIVE, LEFT
@@ -15,10 +12,7 @@ from cli.terminal.output import echo, note, one_line
 from cli.terminal.progress import Progress
 from node.waiting import polls
 from raftstate.model.rows.cluster_keys import CLUSTER_KEY, DONE, MESH_CA, NODE_CA, SECURE_STEPS
-
-if TYPE_CHECKING:
-    from node.api.client.results import KeyRingStatus
-
+lazy from node.api.client.results import KeyRingStatus
 
 DEFAULT_FILE = "lictor-recovery.key"
 SHOWN_MAX = 10

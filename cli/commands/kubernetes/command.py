@@ -1,7 +1,5 @@
 """``lictor kubernetes``. Each command imports only its own modules, because pods wait for them to start."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys
@@ -9,7 +7,10 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import asyncio
+
+lazy import msgspec
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
@@ -18,9 +19,22 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note
 from proxy.logs.serving_output import serving_output
-
-if TYPE_CHECKING:
-    from node.processes.kubernetes.pod_settings import PodSettings
+lazy from cli.commands.connect.serving import serving_options
+lazy from cli.commands.kubernetes.kubectl import Kubectl
+lazy from cli.commands.kubernetes.namespaces import Choices, parse_names
+lazy from cli.commands.kubernetes.pod_security import pod_security_warnings
+lazy from cli.commands.kubernetes.setup import check_names, set_up
+lazy from node.host.logs import setup_logging
+lazy from node.processes.kubernetes.agent import run_node_agent
+lazy from node.processes.kubernetes.enrollment import enroll
+lazy from node.processes.kubernetes.injector import run_injector
+lazy from node.processes.kubernetes.mutation import Injection
+lazy from node.processes.kubernetes.pod_settings import VARIABLE, PodSettings, pod_variable
+lazy from node.processes.kubernetes.redirection import rules_for
+lazy from node.processes.kubernetes.sidecar import run_pod_sidecar
+lazy from node.processes.kubernetes.sync.instances import Selection
+lazy from node.processes.kubernetes.sync.process import Export, definition_of, run_sync
+lazy from proxy.redirect.installed import install
 
 NAMESPACE = "lictor"
 _CLUSTER = Flag("cluster", "the Kubernetes cluster's name, unique in this datacenter", "NAME", required=True)
@@ -53,11 +67,6 @@ def setup(args: Args) -> None:
     It needs kubectl with an administrator's access, and a management token. It creates an auth method, binding rules,
     a policy and a join token, and in Kubernetes the Secrets that go with them. Repeat it to change the namespaces.
     """
-    from cli.commands.kubernetes.kubectl import Kubectl
-    from cli.commands.kubernetes.namespaces import Choices, parse_names
-    from cli.commands.kubernetes.pod_security import pod_security_warnings
-    from cli.commands.kubernetes.setup import check_names, set_up
-
     cluster = args.text("cluster")
     own = args.text("install-namespace", NAMESPACE)
     namespaces = _namespaces(args)
@@ -88,8 +97,6 @@ def setup(args: Args) -> None:
 @serving_output()
 def agent(args: Args) -> int:
     """Run a node's agent, which follows the life cycle of its pods. The chart runs this."""
-    from node.processes.kubernetes.agent import run_node_agent
-
     directory = Path(args.text("data-dir"))
     _exit_on_sigterm()
     read_token = partial(read_text, args.text("token-file"))
@@ -110,11 +117,6 @@ def agent(args: Args) -> int:
 @serving_output()
 def sync(args: Args) -> None:
     """Sync Services to the catalog, and services to Kubernetes. The chart runs this."""
-    from node.processes.kubernetes.enrollment import enroll
-    from node.processes.kubernetes.pod_settings import pod_variable
-    from node.processes.kubernetes.sync.instances import Selection
-    from node.processes.kubernetes.sync.process import Export, definition_of, run_sync
-
     cluster = args.text("cluster")
     selection = Selection(
         cluster,
@@ -141,9 +143,6 @@ def sync(args: Args) -> None:
 @serving_output()
 def injector(args: Args) -> None:
     """Serve the admission webhook that adds sidecars to pods. The chart runs this."""
-    from node.processes.kubernetes.injector import run_injector
-    from node.processes.kubernetes.mutation import Injection
-
     try:
         resources = dict(json.loads(args.text("resources", "{}")))
     except ValueError, TypeError:
@@ -162,9 +161,6 @@ def injector(args: Args) -> None:
 @commands.add("kubernetes init")
 def init(args: Args) -> None:
     """Redirect a pod's traffic to its sidecar. The injector adds this."""
-    from node.processes.kubernetes.redirection import rules_for
-    from proxy.redirect.installed import install
-
     for warning in install(rules_for(_pod_settings())):
         note(f"Warning: {warning}")
     echo("The pod's traffic is redirected to its sidecar")
@@ -174,20 +170,12 @@ def init(args: Args) -> None:
 @serving_output()
 def sidecar(args: Args) -> int:
     """Log a pod in, register it, and run its sidecar. The injector adds this."""
-    from cli.commands.connect.serving import serving_options
-
     serving = serving_options(args, "lictor kubernetes sidecar")
-    from node.processes.kubernetes.sidecar import run_pod_sidecar
-
     _exit_on_sigterm()
     return run_pod_sidecar(_pod_settings(), serving)
 
 
 def _pod_settings() -> PodSettings:
-    import msgspec
-
-    from node.processes.kubernetes.pod_settings import VARIABLE, PodSettings, pod_variable
-
     try:
         return msgspec.json.decode(pod_variable(VARIABLE), type=PodSettings)
     except (ValueError, RecursionError) as error:
@@ -201,9 +189,6 @@ def _exit_on_sigterm() -> None:
 
 def _serve(work: Coroutine[Any, Any, None]) -> None:
     """Run until SIGTERM."""
-    import asyncio
-
-    from node.host.logs import setup_logging
 
     async def main() -> None:
         task = asyncio.ensure_future(work)

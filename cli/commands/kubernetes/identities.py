@@ -1,7 +1,5 @@
 """Decides which service accounts have another name than their own identity, and whether a change is safe. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import product

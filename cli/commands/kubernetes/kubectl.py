@@ -1,7 +1,5 @@
 """Reaches Kubernetes through kubectl, which knows how users log in."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

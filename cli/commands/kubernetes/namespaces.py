@@ -1,7 +1,5 @@
 """Decides which namespaces are routed by Service: new ones at once, and those of 0.5.0 when they are migrated."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 

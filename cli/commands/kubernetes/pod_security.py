@@ -1,7 +1,5 @@
 """Finds the namespaces in which Pod Security admission would reject injected pods."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

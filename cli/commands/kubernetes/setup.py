@@ -1,11 +1,9 @@
 """Prepares both sides for the Helm chart."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Container, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.commands.kubernetes.kubectl import Json, Kubectl
@@ -14,10 +12,7 @@ from cli.errors import CliError, UsageError
 from node.processes.kubernetes.pod_settings import AUDIENCE
 from node.waiting import polls
 from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
-
-if TYPE_CHECKING:
-    from node.api.client.results import BindingRuleRow
-
+lazy from node.api.client.results import BindingRuleRow
 
 REVIEWER = "lictor-reviewer"
 JOIN_SECRET = "lictor-join-token"  # noqa: S105 - a name

@@ -1,10 +1,7 @@
 """``lictor kv``: the key-value store."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
@@ -18,10 +15,8 @@ from cli.terminal.input.files import read_bytes
 from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_value
 from cli.terminal.rows import ALWAYS_JSON, print_if_json
 from raftstate.model.values.input_warnings import warn
-
-if TYPE_CHECKING:
-    from node.api.client.results import KVEntry
-
+lazy from cli.commands.kv.transfer import export_keys, import_keys
+lazy from node.api.client.results import KVEntry
 
 _CAS = cas_flags("key")
 _BASE64 = Flag("base64", "the value is base64", switch=True)
@@ -195,8 +190,6 @@ def export(args: Args) -> None:
 
     More than 16 MiB need as much space in TMPDIR.
     """
-    from cli.commands.kv.transfer import export_keys
-
     export_keys(args)
 
 
@@ -212,6 +205,4 @@ def import_(args: Args) -> None:
 
     It checks all entries before it writes the first. More than 16 MiB need as much space in TMPDIR.
     """
-    from cli.commands.kv.transfer import import_keys
-
     import_keys(args)

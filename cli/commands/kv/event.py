@@ -1,7 +1,5 @@
 """``lictor event``: send a user event to the agents of the cluster."""
 
-from __future__ import annotations
-
 import re
 
 from cli.api.client import API_FLAGS, Api

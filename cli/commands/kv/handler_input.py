@@ -1,7 +1,5 @@
 """The input of a watch's handler. Pure."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

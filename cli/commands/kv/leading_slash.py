@@ -3,8 +3,6 @@
 A token that may write ``/a`` must not thereby change what others read from ``a``, so ``a`` comes first.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from cli.api.client import Api

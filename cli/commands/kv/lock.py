@@ -1,7 +1,5 @@
 """``lictor lock``: run a program while a lock is held, on one machine out of many."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

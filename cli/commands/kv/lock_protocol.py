@@ -8,8 +8,6 @@ while the program still runs. The holder counts the TTL from before it sends eac
 before the servers can give the lock to someone else.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import signal
@@ -18,15 +16,11 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UserFacingError
 from cli.terminal.output import note
-
-if TYPE_CHECKING:
-    from node.api.client.results import KVEntry
-
+lazy from node.api.client.results import KVEntry
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0

@@ -5,8 +5,6 @@ tell which of them are new, because restoring a snapshot removes recent events a
 remembers the IDs that it has seen, and skips an unknown event that was fired before its start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,18 +1,13 @@
 """``lictor session``: sessions hold locks, and end when their node or a check fails or their TTL expires."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
-
-if TYPE_CHECKING:
-    from node.api.client.results import SessionRow
-
+lazy from node.api.client.results import SessionRow
 
 _ID = "9fa8c1b6-4c24-1a4f-bd1f-4a9f1d8a2f07"
 

@@ -1,7 +1,5 @@
 """``lictor kv export`` and ``lictor kv import``. Both hold one large value, or a few small ones, in memory."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
@@ -10,7 +8,7 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from itertools import chain
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 from cli.api.client import Api
 from cli.api.undo_hint import undoable
@@ -24,9 +22,7 @@ from cli.terminal.output import echo, json_for_stdout, one_line
 from node.api.client.subjects.catalog import TXN_BYTES_MAX, TXN_KEYS_MAX
 from node.config.input.json_text import BadText
 from raftstate.model.values.input_warnings import warn
-
-if TYPE_CHECKING:
-    from node.api.client.results import KVEntry
+lazy from node.api.client.results import KVEntry
 
 IN_MEMORY_BYTES_MAX = 16 << 20
 """More than this goes to a temporary file, which has no name and which only its owner can read."""

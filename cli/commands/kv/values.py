@@ -1,7 +1,5 @@
 """Values that are given in base64."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 

@@ -1,7 +1,5 @@
 """``lictor watch``: watches for changes, and prints the new state or passes it to a handler."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """HTTP watch handlers (Consul's ``handler_type = "http"``)."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What ``lictor cluster up``, ``start`` and ``status`` do in a directory that has several datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 

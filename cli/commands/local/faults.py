@@ -1,7 +1,5 @@
 """The ``lictor cluster`` commands that inject faults, and undo them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

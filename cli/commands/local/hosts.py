@@ -1,7 +1,5 @@
 """The flag ``-host`` of the ``lictor cluster`` commands, and what they say about the rest of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cli.commands.local.selection import directory_of, targets_of

@@ -1,7 +1,5 @@
 """The names ``leader`` and ``follower`` in the ``lictor cluster`` commands, and the successor of a leader."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

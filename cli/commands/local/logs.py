@@ -1,7 +1,5 @@
 """``lictor cluster logs``: the log file of a local process."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The table of a local cluster's nodes."""
 
-from __future__ import annotations
-
 import sys
 
 from cli.local.cluster.processes import DEAD, PAUSED

@@ -1,7 +1,5 @@
 """``lictor cluster status -watch``: a live table on a terminal, and otherwise one line for each event."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time
@@ -9,7 +7,9 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+
+lazy from rich.console import Group, RenderableType
 
 from cli.commands.local.tables import NODE_COLUMNS, node_row
 from cli.errors import UserFacingError
@@ -19,9 +19,6 @@ from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.first_process import stop_on_sigterm
 from cli.terminal.output import Styled, echo
 from cli.terminal.screen import live_table, plain_text, show_live
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
 
 INTERVAL_S = 0.25
 EVENTS_MAX = 100
@@ -89,8 +86,6 @@ def _observe(supervisor: Supervisor, nodes: Sequence[NodeStatus], before: Observ
 
 
 def _render(frame: _Frame, lines: deque[str], height: int) -> RenderableType:
-    from rich.console import Group
-
     lines.extend(frame.lines())
     room = max(1, height - len(frame.rows) - 3)
     title = plain_text(Styled("Events (Ctrl-C to exit)", "bold"))

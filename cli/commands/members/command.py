@@ -1,11 +1,8 @@
 """``lictor members``, ``join``, ``leave`` and ``force-leave``: the cluster's membership."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.host_defaults import is_host_agent
@@ -19,10 +16,7 @@ from cli.terminal.rows import print_if_json
 from node.api.client.errors import ApiError
 from node.waiting import wait_until
 from raftstate.model.values.address import host_port, split_host_port
-
-if TYPE_CHECKING:
-    from node.api.client.results import MemberRow
-
+lazy from node.api.client.results import MemberRow
 
 SEARCH_WAIT_S = 30.0
 LEADER_POLL_S = 0.5

@@ -1,18 +1,12 @@
 """``lictor expel``: lock a host out of the cluster."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.narrowing import REVOCATIONS
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_if_json
-
-if TYPE_CHECKING:
-    from node.api.client.results import Expelled
+lazy from node.api.client.results import Expelled
 
 commands = Commands()
 

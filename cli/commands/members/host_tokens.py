@@ -1,7 +1,5 @@
 """Reads which ACL tokens were issued to hosts."""
 
-from __future__ import annotations
-
 from cli.api.client import Api
 from cli.errors import Rejected
 from raftstate.model.reason_codes import UNSUPPORTED

@@ -1,7 +1,5 @@
 """``lictor join-token``: tokens that let new hosts join the cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The warning of the commands that remove a node but let it return."""
 
-from __future__ import annotations
-
 from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import UserFacingError

@@ -1,19 +1,13 @@
 """``lictor rtt``: the round-trip time between two nodes, by their network coordinates."""
 
-from __future__ import annotations
-
 import math
-from typing import TYPE_CHECKING
 
 from cli.api.client import QUERY_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
 from cli.terminal.rows import PRINT_JSON, print_if_json
-
-if TYPE_CHECKING:
-    from node.api.client.results import Coordinate
-
+lazy from node.api.client.results import Coordinate
 
 UNMEASURED = 1.5
 """The error value of a coordinate that has never been measured."""

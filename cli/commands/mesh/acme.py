@@ -1,7 +1,5 @@
 """``lictor acme``: gateway certificates that the servers order through ACME."""
 
-from __future__ import annotations
-
 from cli.api.client import API_FLAGS, Api
 from cli.terminal.flags import Args, Commands
 from cli.terminal.output import echo

@@ -1,22 +1,16 @@
 """``lictor canary``: move a service's calls to a new version step by step, with an automatic rollback."""
 
-from __future__ import annotations
-
 import json
 import math
 import re
 import time
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.outages import read_patiently
 from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
-
-if TYPE_CHECKING:
-    from node.api.client.results import CanaryStatus, VersionFigures
-
+lazy from node.api.client.results import CanaryStatus, VersionFigures
 
 POLL_INTERVAL_S = 1.0
 REPEAT_INTERVAL_S = 30.0

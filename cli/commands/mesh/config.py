@@ -1,7 +1,5 @@
 """``lictor config``: configuration entries, such as the routes, splits and defaults of a service."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -21,6 +19,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_object
 from cli.terminal.output import echo, print_json, print_table
 from node.api.client.subject import Read
+lazy from raftstate.entries import stored_kinds
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
 _NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
@@ -109,8 +108,6 @@ def list_names(args: Args) -> None:
     if kind:
         entries = api.config.entries(kind).rows()
     else:
-        from raftstate.entries import stored_kinds  # takes a moment to load
-
         entries = [entry for kind in stored_kinds() for entry in api.config.entries(kind).rows()]
     if args.boolean("json"):
         print_json(entries)

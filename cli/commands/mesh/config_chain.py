@@ -9,16 +9,11 @@ splitter of web
 subset v1 of web                 Service.Meta.version == v1
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftstate.model.values.clusters import cluster_of, describe_service
-
-if TYPE_CHECKING:
-    from node.api.client.results import Chain, ChainNode
-
+lazy from node.api.client.results import Chain, ChainNode
 
 _WIDTH = 40
 

@@ -1,9 +1,6 @@
 """``lictor identity``: revoke an identity before its certificate expires, and restore it."""
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
@@ -12,9 +9,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import Columns, or_dash, print_rows
-
-if TYPE_CHECKING:
-    from node.api.client.results import Revocation
+lazy from node.api.client.results import Revocation
 
 MATCHED_HEADER = "X-Lictor-Matched"
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"

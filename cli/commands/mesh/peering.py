@@ -1,8 +1,6 @@
 """``lictor peering``: peerings with other clusters."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
@@ -13,10 +11,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import Styled, echo, make_stdout_private, note, one_line
 from cli.terminal.rows import Columns, print_if_json, print_rows
-
-if TYPE_CHECKING:
-    from node.api.client.results import PeeringRow
-
+lazy from node.api.client.results import PeeringRow
 
 _NAME = Flag("name", "this cluster's name for the peer", "NAME", required=True)
 _META = Flag("meta", "metadata of the peering; may be repeated", "KEY=VALUE", many=True)

@@ -1,12 +1,10 @@
 """Compares Consul with Lictor, and rehearses the migration. It writes to neither, and does not read the CA's key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.commands.apply.route_warnings import changed_meanings, warn_of_routing_differences
 from cli.commands.from_consul.default_policy import acl_policy, intention_policy, may_allow_by_default
@@ -32,9 +30,7 @@ from node.migration.rehearsal import rehearse
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
 from raftstate.state.kv import VALUE_MAX
-
-if TYPE_CHECKING:
-    from node.api.client.results import ProxyRow
+lazy from node.api.client.results import ProxyRow
 
 VERSION_MIN = (1, 7)
 _AT_ONCE = "a live migration does not support that; cut over with lictor import instead"

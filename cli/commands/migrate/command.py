@@ -1,7 +1,5 @@
 """``lictor migrate``: moves a datacenter from a running Consul, one host at a time."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

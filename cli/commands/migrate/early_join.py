@@ -1,7 +1,5 @@
 """Has Lictor's agent load its configuration and join, while Consul's still has the ports."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,15 +1,11 @@
 """Finds the settings that stop working when the built-in sidecar replaces Envoy. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftstate.model.proxy.envoy_keys import GATEWAY_PREFIXES, ignored_keys
 from raftstate.model.proxy.settings import settings_of
-
-if TYPE_CHECKING:
-    from node.api.client.results import ProxyRow
+lazy from node.api.client.results import ProxyRow
 
 _KEEP_METRICS = (
     'to keep the names of the metrics, run lictor connect envoy with Config.envoy_metric_names = "consul" in '

@@ -1,7 +1,5 @@
 """The command's side of a handover: it asks the leader for one, and stops Consul when the leader is ready."""
 
-from __future__ import annotations
-
 import math
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """Tests whether this host reaches the ports of Lictor's servers, while Consul still runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs the operator's shell commands, which stop and start programs."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import dataclass
 

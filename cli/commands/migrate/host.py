@@ -1,7 +1,5 @@
 """Moves this host from one side to the other."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

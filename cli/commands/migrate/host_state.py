@@ -1,9 +1,6 @@
 """What works on this host before a move, and must work again after it. Both agents have the API that is used here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -11,10 +8,7 @@ from cli.api.client import Api
 from cli.errors import CliError
 from node.migration.units.connection_hold import listening_ports
 from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow
-
+lazy from node.api.client.results import AgentServiceRow
 
 MAINTENANCE = "_node_maintenance"
 DRAIN_REASON = "lictor migrate host is moving this host"

@@ -1,7 +1,5 @@
 """Links the two sides: checks them, makes Consul the owner of shared data, and has each trust the other's CA."""
 
-from __future__ import annotations
-
 from cli.commands.migrate.check import Findings, check_migration, has_mesh
 from cli.commands.migrate.mirror import KEY_NOTICE
 from cli.errors import CliError

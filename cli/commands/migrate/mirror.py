@@ -1,7 +1,5 @@
 """The command's side of the mirror: it gives the leader the credentials, and prints its reports."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

@@ -1,7 +1,5 @@
 """Measures an outage as a client sees it, by trying throughout."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Gives Consul's agent the registrations that were made or removed through the API while the host ran Lictor."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,21 +1,16 @@
 """``lictor top SERVICE``: the calls to one service by subset, instance and route."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+
+lazy from rich.console import Group, RenderableType
 
 from cli.api.client import Api
 from cli.errors import CliError
 from cli.terminal.output import Styled, echo, one_line, print_table
 from cli.terminal.screen import live_table, plain_text
 from raftstate.model.values.pod_identity import display_name, mesh_name, parse_account
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from node.api.client.results import Figures, ServiceBreakdown
+lazy from node.api.client.results import Figures, ServiceBreakdown
 
 POLL_S = 1.0
 COLUMNS = ("Calls/s", "Errors/s", "4xx/s", "p50 ms", "p99 ms")
@@ -119,8 +114,6 @@ def print_breakdown(service: str, breakdown: ServiceBreakdown) -> None:
 
 def render_breakdown(service: str, breakdown: ServiceBreakdown) -> RenderableType:
     """Render the tables for a live view. Failing rows come first, in case the terminal cuts the others off."""
-    from rich.console import Group
-
     parts: list[RenderableType] = [*map(plain_text, _summary(service, breakdown))]
     for heading, rows in _tables(breakdown):
         ordered = sorted(rows, key=lambda row: not row["ErrorsPerSecond"])

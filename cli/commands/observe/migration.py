@@ -1,7 +1,5 @@
 """Describes a migration for ``lictor status``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """``lictor monitor`` and ``lictor logs``: stream or show the log of an agent, a sidecar or a gateway."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """The mesh summary that ``lictor status`` prints below the leader: counts, then problems, worst first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, cast
 

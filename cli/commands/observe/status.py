@@ -1,7 +1,5 @@
 """``lictor status``, ``sidecars``, ``info`` and ``reload``: the state of the mesh and of the agent."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -20,10 +18,11 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.clusters import describe_cluster
+lazy from cli.commands.observe.migration import progress_lines
+lazy from node.api.client.results import ProxyState
 
 if TYPE_CHECKING:
     from cli.commands.observe.overview import Status
-    from node.api.client.results import ProxyState
 
 
 commands = Commands()
@@ -62,8 +61,6 @@ def status(args: Args) -> int:
             echo()
             echo(_rollback_window(mesh["Upgrade"]["FinalizesInSeconds"]))
         if mesh.get("Migration"):
-            from cli.commands.observe.migration import progress_lines
-
             echo()
             for line in progress_lines(mesh["Migration"]):
                 echo(line)

@@ -1,9 +1,6 @@
 """``lictor tap``: streams live calls to a service or through a gateway."""
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.observe.breakdown import require_visible
@@ -12,10 +9,7 @@ from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, note, one_line
 from raftstate.model.values.grpc import FAILED_GRPC_NAMES
-
-if TYPE_CHECKING:
-    from node.api.client.results import TappedCall
-
+lazy from node.api.client.results import TappedCall
 
 commands = Commands()
 

@@ -1,12 +1,13 @@
 """``lictor top``: live call, error and denial rates by service."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
+
+lazy from rich.console import Group, RenderableType
+lazy from rich.text import Text
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.observe import breakdown
@@ -19,11 +20,10 @@ from node.observability.traffic.plaintext import permissive_services
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.address import host_port
 from raftstate.model.values.pod_identity import display_name, with_display_names
+lazy from node.api.client.results import MeshTraffic, PlaintextCaller
 
 if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from node.api.client.results import EgressRow, Figures, MeshTraffic, PairTraffic, PlaintextCaller
+    from node.api.client.results import EgressRow, Figures, PairTraffic
 
 REPORT_WAIT_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
@@ -310,9 +310,6 @@ def _print(view: View) -> None:
 
 def render(view: View, height: int) -> RenderableType:
     """Render a view to fit a terminal of the given height."""
-    from rich.console import Group
-    from rich.text import Text
-
     denied = denial_sections(view.denied[: max(1, height // 4)])
     egress = view.egress[: max(1, height // 5)]
     plaintext = list(plaintext_lines(view.permissive))[: max(1, height // 5)]

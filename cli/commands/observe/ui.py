@@ -1,7 +1,5 @@
 """``lictor ui``: opens the web UI in a browser, if one is available."""
 
-from __future__ import annotations
-
 import os
 import webbrowser
 

@@ -1,11 +1,8 @@
 """``lictor why``: finds the first problem that blocks calls to a service, from the mesh or through ingress."""
 
-from __future__ import annotations
-
 import shlex
 import textwrap
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.undo_hint import undo_command
@@ -16,10 +13,9 @@ from cli.terminal.output import Styled, echo, one_line, print_table
 from cli.terminal.rows import print_if_json
 from node.observability.diagnosis.findings import CAUSES, NOTHING
 from raftstate.model.rows.catalog import GATEWAYS
-
-if TYPE_CHECKING:
-    from node.api.client.results import IngressRouteStatus, ObjectState, Why
-
+lazy from node.api.client.results import IngressRouteStatus, ObjectState, Why
+lazy from node.observability.diagnosis.catalog.paths import HIDDEN
+lazy from raftstate.entries.certificate_status import remedy_for
 
 _CODES = textwrap.fill(
     "The exit code identifies the cause: " + "; ".join(f"{code} {cause}" for cause, code in CAUSES.items()) + ".", 100
@@ -110,8 +106,6 @@ def _explain_ingress(args: Args, service: str) -> int:
     if print_if_json(args, routes):
         return status
     if is_hidden:
-        from node.observability.diagnosis.catalog.paths import HIDDEN  # imported late: other commands need no catalog
-
         reason = HIDDEN(what=f"a gateway that routes to {service}", permission="service:read on the gateway")
         echo(Styled(one_line(reason.text), "red"))
         echo(f"To fix it: {reason.remedy}")
@@ -165,8 +159,6 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
     for condition in entry.get("Status", {}).get("Conditions", ()):
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
-            from raftstate.entries.certificate_status import remedy_for  # loads every kind of entry
-
             echo(Styled(text, "red"))
             echo(f"To fix it: {remedy_for(name, entry, condition['Message'])}")
             return CAUSES["certificate"]

@@ -1,17 +1,10 @@
 """``lictor operator callers``: who loads the servers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import note
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
-
-if TYPE_CHECKING:
-    from node.api.client.results import CallerLoad
-
+lazy from node.api.client.results import CallerLoad
 
 _COLUMNS: Columns[CallerLoad] = {
     "Node": lambda row: or_dash(row["Node"]),

@@ -1,9 +1,5 @@
 """``lictor operator federation``: the status of links and replication, and the choice of the primary datacenter."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
@@ -11,10 +7,9 @@ from cli.terminal.output import echo, note, one_line, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from node.backend.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
-
-if TYPE_CHECKING:
-    from node.api.client.results import DiscardedRow, LinkStatus, Promotion
-
+lazy from node.api.client.results import DiscardedRow, LinkStatus, Promotion
+lazy from node.observability.diagnosis.catalog.cluster import UNBLOCK
+lazy from node.observability.diagnosis.rules.cluster import blocked_replication
 
 _FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
 PROMOTE_DETAILS = """
@@ -71,9 +66,6 @@ def _print_replication(datacenter: str, replication: ReplicationStatus) -> None:
 
 def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
     """Return the objects that block replication, and the ways to unblock it."""
-    from node.observability.diagnosis.catalog.cluster import UNBLOCK
-    from node.observability.diagnosis.rules.cluster import blocked_replication  # loads every rule
-
     names = [one_line(name) for name in replication["Conflicts"]]
     if omitted := replication["ConflictCount"] - len(names):
         names.append(f"and {omitted} more")

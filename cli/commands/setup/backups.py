@@ -1,7 +1,5 @@
 """The part of ``lictor setup`` that concerns backups: the recovery file, the backup unit, and restoring."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """``lictor setup``: start a new cluster with secure defaults, or join one. Every step can be repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,12 +1,10 @@
 """The definition of a service that ``lictor services add`` registers: the current one or a file, plus the flags."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -27,9 +25,7 @@ from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.rows.ports import default_port
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.model.values.durations import format_duration
-
-if TYPE_CHECKING:
-    from node.api.client.results import UpstreamRow
+lazy from node.api.client.results import UpstreamRow
 
 CHECK_KINDS = ("http", "grpc", "tcp")
 CHECK_INTERVAL_S = 10.0

@@ -1,7 +1,5 @@
 """The data directory that a setup command works in."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The part of ``lictor setup https`` that changes ``cluster.toml`` and tests the result."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Sequence

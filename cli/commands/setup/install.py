@@ -1,7 +1,5 @@
 """``lictor setup install``: installs the unpacked archive, as a package manager installs the other packages."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,14 +1,11 @@
 """Recognizes a host that has joined, but that its cluster no longer accepts, and resets it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import tempfile
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.host_defaults import trusted_address
@@ -35,9 +32,7 @@ from node.security.tls.contexts import TlsFiles
 from node.security.tls.join_tokens import JoinToken
 from node.server.membership.remembered_members import last_known_servers
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:
-    from node.api.client.results import MeshStatus
+lazy from node.api.client.results import MeshStatus
 
 REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "

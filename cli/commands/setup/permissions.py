@@ -1,7 +1,5 @@
 """``lictor services allow`` and ``disallow``: which services a host that has joined may run."""
 
-from __future__ import annotations
-
 from cli.api.client import API_FLAGS, Api
 from cli.commands.members.host_tokens import token_owners
 from cli.commands.setup.tokens import service_grant

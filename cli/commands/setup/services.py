@@ -1,13 +1,11 @@
 """``lictor services add`` and ``remove``: a service's registration, ACL token and sidecar in one step."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
 from cli.api.client import API_FLAGS, Api
@@ -38,11 +36,16 @@ from node.host.stored_files import read_stored_text
 from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
 from node.host.users import as_owner
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
-
-if TYPE_CHECKING:
-    from cli.commands.setup.definition import Definition
-    from node.api.client import results
-    from node.api.client.results import AgentServiceRow, UpstreamRow
+lazy from cli.commands.setup.definition import Definition, apply_flags
+lazy from node.api.client import results
+lazy from node.api.client.results import AgentServiceRow, UpstreamRow
+lazy from node.processes.sidecar.ports import require_unclaimed, standby_ports, upstream_claim
+lazy from node.processes.sidecar.registered import as_proxy_service
+lazy from node.processes.sidecar.startup import fetch_startup
+lazy from raftstate.model.proxy.local_sidecars import PortClaim
+lazy from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
+lazy from raftstate.model.rows.catalog import Check
+lazy from raftstate.model.values.clusters import federated_datacenter, peer_of, split_qualified_name
 
 SIDECAR_PORTS = range(20000, 21000)
 SHARED_UNIT = "lictor-shared-proxy"
@@ -56,8 +59,6 @@ commands = Commands()
 
 def _upstream(text: str) -> dict[str, Any]:
     """Parse ``-upstream``. An empty value stands for none."""
-    from raftstate.model.values.clusters import federated_datacenter, peer_of, split_qualified_name
-
     if not text:
         return {}
     destination, _, number = text.rpartition(":")
@@ -117,8 +118,6 @@ def add(args: Args) -> None:
 
     The token comes from the host's join token. For another service, first run `lictor services allow` on a server.
     """
-    from cli.commands.setup.definition import apply_flags
-
     definitions = _definitions(args)
     instances = [definition.app.service_id() for definition in definitions]
     directory, _ = _host(args, *instances)
@@ -210,10 +209,6 @@ def _add(args: Args, definition: Definition) -> None:
 
 def _choose_ports(api: Api, definition: Definition, sidecar_port: int, held: set[int]) -> int:
     """Return the sidecar's port, choosing one for 0. Raises UserFacingError unless all of its ports are available."""
-    from node.processes.sidecar.ports import require_unclaimed, standby_ports, upstream_claim
-    from node.processes.sidecar.startup import fetch_startup
-    from raftstate.model.proxy.local_sidecars import PortClaim
-
     name = definition.app.name
     instance = definition.app.service_id()
     startup = fetch_startup(api, name, instance)
@@ -426,8 +421,6 @@ def _free_port(api: Api, taken: set[int]) -> int:
 
 def _settings(sidecar: AgentServiceRow | None) -> object:
     """Return the part of a sidecar's registration that it reads only when it starts."""
-    from node.processes.sidecar.registered import as_proxy_service
-
     try:
         return sidecar and as_proxy_service(sidecar)
     except UserFacingError:  # no sidecar can be running with these
@@ -450,10 +443,6 @@ def _sidecar_problem(api: Api, sidecar_id: str) -> str:
 
 
 def _reports_failed_start(row: results.Check) -> bool:
-    # Imported late: the other subcommands do not need the stored types.
-    from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
-    from raftstate.model.rows.catalog import Check
-
     check = Check(node="", check_id=row["CheckID"], output=row["Output"], definition=row["Definition"] or {})
     facts = facts_in(check)
     return facts is not None and facts.down_reason is DownReason.START_FAILED

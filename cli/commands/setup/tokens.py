@@ -1,10 +1,8 @@
 """Creates the ACL tokens that a host did not receive when it joined, and replaces servers' management tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
@@ -14,9 +12,7 @@ from node.host.host_tokens import DNS, read_token, save_tokens, service_token
 from node.host.users import as_owner
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.hosts import host_id_in
-
-if TYPE_CHECKING:
-    from node.api.client.results import TokenRow
+lazy from node.api.client.results import TokenRow
 
 
 def valid_host_token(api: Api, directory: Path, name: str) -> str:

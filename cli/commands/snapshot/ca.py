@@ -1,7 +1,5 @@
 """The warning of ``lictor snapshot restore`` about an external CA that the snapshot lacks."""
 
-from __future__ import annotations
-
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from raftstate.model.rows.certificates import CARoot, ExternalCaState

@@ -1,7 +1,5 @@
 """``lictor snapshot``: save, restore and inspect the replicated state as a single checksummed file."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess
@@ -12,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import with_token_advice
@@ -46,11 +43,16 @@ from node.host.process_state.status import BACKUP_FAILING, BACKUPS_MISSING
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
 from raftstate.model.values.wording import join_names
-
-if TYPE_CHECKING:
-    from node.security.ca.recovery import RecoveryKey
-    from raftstate.storage.snapshot_format import SnapshotHeader
-
+lazy from cli.commands.snapshot.access import SavedRows, warn_of_undone_changes
+lazy from cli.commands.snapshot.ca import external_ca_warning
+lazy from node.security.ca.recovery import RecoveryKey
+lazy from node.server.membership.forced_recovery import load_stored_state
+lazy from raftstate.state.acl_tables import Tokens
+lazy from raftstate.state.cluster_keys import key_state
+lazy from raftstate.state.links import Links
+lazy from raftstate.state.snapshot import ca_rows_in, key_states_in, rows_in, trust_domain_in
+lazy from raftstate.storage.archive import ArchiveWriter
+lazy from raftstate.storage.snapshot_format import SnapshotHeader
 
 INTERVAL_S = 3600.0
 RETAIN = 30
@@ -89,9 +91,6 @@ def save(args: Args) -> None:
 def _save(args: Args, path: Path) -> SnapshotHeader:
     with Progress("Saving the snapshot") as progress:
         if args.text("data-dir"):
-            from node.server.membership.forced_recovery import load_stored_state
-            from raftstate.state.cluster_keys import key_state
-
             stored = load_stored_state(Path(args.text("data-dir")))
             chunks = _archived(stored.snapshot())
             public_key = key_state(stored.machine.store).recovery_key
@@ -124,8 +123,6 @@ def _public_key(api: Api) -> bytes:
 
 def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a stopped server's state as an agent would send it."""
-    from raftstate.storage.archive import ArchiveWriter
-
     with tempfile.TemporaryFile() as spool:
         archive = ArchiveWriter(spool)
         for block in blocks:
@@ -143,12 +140,6 @@ def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
 )
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
-    from cli.commands.snapshot.access import SavedRows, warn_of_undone_changes
-    from cli.commands.snapshot.ca import external_ca_warning
-    from raftstate.state.acl_tables import Tokens
-    from raftstate.state.links import Links
-    from raftstate.state.snapshot import ca_rows_in, key_states_in, rows_in
-
     path = Path(args.positional[0])
     tables = set()
     saved = SavedRows()
@@ -345,8 +336,6 @@ def keys(args: Args) -> None:
 )
 def inspect(args: Args) -> None:
     """Verify a snapshot file and show its metadata."""
-    from raftstate.state.snapshot import trust_domain_in
-
     path = Path(args.positional[0])
     key = _recovery_key(args)
     if called_as_consul():

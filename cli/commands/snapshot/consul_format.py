@@ -1,13 +1,10 @@
 """The output of ``consul snapshot inspect``: a snapshot's metadata and its size by record type."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cli.terminal.output import echo, one_line, print_json
-
-if TYPE_CHECKING:
-    from raftstate.storage.snapshot_format import SnapshotHeader
+lazy from raftstate.state.snapshot import rows_in
+lazy from raftstate.storage.snapshot_format import SnapshotHeader
 
 _UNITS = ("B", "KB", "MB", "GB", "TB")
 _VERSION = 1
@@ -22,8 +19,6 @@ class Contents:
 
     def count(self, chunk: bytes) -> None:
         """Add one chunk to the counts."""
-        from raftstate.state.snapshot import rows_in
-
         name, rows = rows_in(chunk)
         if rows:
             count, size = self.tables.get(name, (0, 0))

@@ -1,7 +1,5 @@
 """Warnings of ``lictor snapshot restore`` about the parts of a snapshot that do not take effect in a federation."""
 
-from __future__ import annotations
-
 from cli.api.client import Api
 from cli.commands.operator.federation import replication_source
 from cli.errors import UserFacingError

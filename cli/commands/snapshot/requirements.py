@@ -1,11 +1,10 @@
 """Tells the user of ``lictor snapshot save`` what else a restore needs once all servers have lost their disks."""
 
-from __future__ import annotations
-
 import base64
 
 from cli.api.client import Api
 from cli.errors import UserFacingError
+lazy from node.security.ca.key_ring import key_id
 
 _REMEDY = (
     "Keep a copy of a server's TLS directory, or create a recovery file and save again: lictor operator keys "
@@ -37,8 +36,6 @@ def requirement_of_cluster(api: Api, *, encrypted: bool) -> str:
 
 def requirement_of_state(recovery_key: bytes) -> str:
     """Return the message for a state with this public recovery key, whatever the servers' configuration."""
-    from node.security.ca.key_ring import key_id
-
     if not recovery_key:
         return _MAY_NEED_KEYS
     return f"Note: to restore it on new servers, you also need the recovery file with key ID {key_id(recovery_key)}"

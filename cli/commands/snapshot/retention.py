@@ -5,8 +5,6 @@ a list in the directory has the backups in the order in which they were saved, e
 index. A backup that is not in the list is never deleted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

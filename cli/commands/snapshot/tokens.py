@@ -1,10 +1,8 @@
 """The warning of ``lictor snapshot restore`` about the ACL tokens that the snapshot lacks, and who uses them."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -12,10 +10,8 @@ from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import UserFacingError
 from cli.terminal.output import note, one_line
-
-if TYPE_CHECKING:
-    from node.api.client.results import TokenRow, TokenUser
-    from raftstate.model.rows.acl import Token
+lazy from node.api.client.results import TokenRow, TokenUser
+lazy from raftstate.model.rows.acl import ANONYMOUS_ID, Token
 
 _EFFECTS = {
     "command": "this command's own token will stop working",
@@ -33,8 +29,6 @@ _REMEDY = (
 
 def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     """Print the warning, if there is one. Call this before the restore, which can delete the caller's token."""
-    from raftstate.model.rows.acl import ANONYMOUS_ID
-
     try:
         current = api.acl.tokens.all().fetch()
         msgspec.convert(current, list[dict[str, Any]])  # any other JSON must not prevent the restore

@@ -5,8 +5,6 @@ stalled only if no data moves and the agent does not respond to a probe on anoth
 reports a stall further along the path, and enforces the overall time limit.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Finds the changes that have removed access since a snapshot was saved, and the commands that repeat them. Pure."""
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """What behaves differently after the upgrade from the previous release. Each release replaces these lists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory

@@ -1,7 +1,5 @@
 """``lictor upgrade``: a rolling upgrade that runs a command for each node and checks health before the next."""
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

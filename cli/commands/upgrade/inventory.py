@@ -1,7 +1,5 @@
 """Reads, through the HTTP API, the objects whose behavior an upgrade may change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Stops ``lictor upgrade`` in a cluster that is too old for a rolling upgrade."""
 
-from __future__ import annotations
-
 from cli.api.client import Api
 from cli.api.member_versions import ALIVE, LEFT, UNKNOWN, version_of
 from cli.errors import CliError

@@ -1,7 +1,5 @@
 """Lists the objects whose behavior an upgrade changes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

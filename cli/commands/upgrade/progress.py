@@ -1,7 +1,5 @@
 """The progress file of ``lictor upgrade``, which has one entry for each cluster with an unfinished upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a rule of ``lictor upgrade -dry-run`` is: a function that finds the objects which one change affects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds everything in a Consul agent's configuration that would stop the agent, or that it would do differently."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile
@@ -30,6 +28,7 @@ from node.processes.startup.consul_start import ConsulStart
 from node.processes.startup.join_certificates import usable_certificates
 from node.security.tls.https import check_https_files
 from raftstate.model.values.input_warnings import lenient, warn
+lazy from cli.commands.validate.entries import rejected_entries
 
 
 def agent_config_problems(
@@ -68,8 +67,6 @@ def agent_config_problems(
             problems.append(f"{prefix}{error}")
             entries.pop(prefix.removesuffix(": "), None)
     if entries:
-        from cli.commands.validate.entries import rejected_entries  # it loads most of a server
-
         datacenter = agent.tables["cluster"].get("datacenter", "dc1")
         for line in config_messages({}, asyncio.run(rejected_entries(datacenter, entries))):
             report(line)

@@ -1,7 +1,5 @@
 """``lictor validate``: check configuration files without starting or changing anything."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -23,6 +21,20 @@ from node.host.pipes import is_pipe
 from raftstate.model.values.input_warnings import WarningsTo, lenient, warn
 from raftstate.model.values.pod_identity import own_identity
 from raftstate.user_errors import InvalidFile
+lazy from cli.commands.validate.agent import agent_config_problems
+lazy from cli.local.cluster.layout import Plan
+lazy from node.config.consul.definitions import read_checks, read_services
+lazy from node.config.consul.keys import KEYS, OLD_NAMES, TABLES
+lazy from node.config.consul.merge import merge
+lazy from node.config.consul.parsed_config import classify_keys
+lazy from node.config.file import load_tables, read_tables
+lazy from node.config.input.config_entries import stored_entry
+lazy from node.errors import ConfigErrors, NodeError
+lazy from node.security.tls.https import check_https_files
+lazy from raftstate.acl import BadRules, parse_rules
+lazy from raftstate.acl.rules import NAMED_RESOURCES, SINGLETON_RESOURCES, without_empty_levels
+lazy from raftstate.entries.entry_limits import limit_problem
+lazy from raftstate.entries.kinds import KINDS, unknown_kind
 
 SUFFIXES = (".toml", ".json", ".hcl")
 SHARED_KEYS = {
@@ -43,8 +55,6 @@ def file_type(path: str, text: str) -> str:
     ``mesh`` is a file for ``lictor apply``. ``agent`` is Consul agent configuration that contains more than services.
     Raises UserFacingError if the file cannot be parsed as JSON or HCL.
     """
-    from node.config.consul.keys import KEYS, OLD_NAMES, TABLES
-
     if Path(path).suffix.lower() in (".yaml", ".yml"):
         return "mesh"
     if not _rules_problem(text):
@@ -98,9 +108,6 @@ def _is_agent_config(path: str, text: str) -> bool:
 
 def _rules_problem(text: str) -> str:
     """Return why a text is not valid ACL policy rules, or "" if it is."""
-    from raftstate.acl import BadRules, parse_rules
-    from raftstate.acl.rules import without_empty_levels
-
     try:
         return "" if parse_rules(without_empty_levels(text), new=True) else "there are no rules"
     except BadRules as error:
@@ -109,7 +116,6 @@ def _rules_problem(text: str) -> str:
 
 def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
     """Whether all keys are ACL rule keys, as in ``acl = "read"`` and ``key "config/" { … }``."""
-    from raftstate.acl.rules import NAMED_RESOURCES, SINGLETON_RESOURCES
 
     def is_rule(key: str, value: object) -> bool:
         if isinstance(value, str):
@@ -122,11 +128,6 @@ def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
 
 
 def _cluster_problems(path: str) -> Iterator[str]:
-    from cli.local.cluster.layout import Plan
-    from node.config.file import load_tables, read_tables
-    from node.errors import ConfigErrors, NodeError
-    from node.security.tls.https import check_https_files
-
     try:
         tables = load_tables(Path(path))
         if "services" in tables or "gateways" in tables:
@@ -139,10 +140,6 @@ def _cluster_problems(path: str) -> Iterator[str]:
 
 
 def _validate_entry(entry: dict[str, Any]) -> Row:
-    from node.config.input.config_entries import stored_entry
-    from raftstate.entries.entry_limits import limit_problem
-    from raftstate.entries.kinds import KINDS, unknown_kind
-
     try:
         kind, name, fields = stored_entry(translate_entry(entry, own_identity))
     except ValueError as error:
@@ -156,10 +153,6 @@ def _validate_entry(entry: dict[str, Any]) -> Row:
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     """Yield the problems that an agent would find in service and check definitions."""
-    from node.config.consul.definitions import read_checks, read_services
-    from node.config.consul.merge import merge
-    from node.config.consul.parsed_config import classify_keys
-
     has_blocks = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
     parsed = classify_keys(merge([content if has_blocks and not service_name(content) else {"service": content}]))
     for _ in (*read_services(parsed), *read_checks(parsed)):
@@ -237,8 +230,6 @@ def _problems(args: Args, report: Callable[[str], None]) -> list[str]:
         else:
             warn(f"{path} is empty")
     if args.given("config-format") or any(_is_agent_config(path, text) for path, text in texts.items()):
-        from cli.commands.validate.agent import agent_config_problems
-
         problems += agent_config_problems(texts, _validate_entry, report)
     else:
         rows: list[Row] = []

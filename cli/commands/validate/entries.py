@@ -1,7 +1,5 @@
 """Writes an agent's bootstrap entries to a cluster in memory, as its first server would."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import aclosing
 from typing import Any

@@ -1,12 +1,10 @@
 """The audit after a chaos run: every server must have its own datacenter's acknowledged writes, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 
@@ -15,10 +13,7 @@ from cli.local.chaos.workload import Recorder, key_prefix
 from node.api.client.subjects.catalog import SERVICES_PATH
 from node.api.client.subjects.intentions import INTENTIONS_PATH
 from node.api.client.subjects.kv import key_path
-
-if TYPE_CHECKING:
-    from node.api.client.results import IntentionRow, KVEntry
-
+lazy from node.api.client.results import IntentionRow, KVEntry
 
 AUDIT_TIMEOUT_S = 20.0
 """How long a server is given to find a leader, and to replicate the intentions of the primary datacenter."""

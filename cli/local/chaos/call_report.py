@@ -1,7 +1,5 @@
 """Attributes the failed and slow calls of a chaos run to its faults. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

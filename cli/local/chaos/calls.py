@@ -1,7 +1,5 @@
 """The calls that a chaos run sends through the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

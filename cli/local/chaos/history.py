@@ -1,7 +1,5 @@
 """The record of a chaos run: client operations, injected faults and observed leaders."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

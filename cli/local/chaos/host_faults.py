@@ -1,7 +1,5 @@
 """The faults of a chaos run that hit a whole host: its agent, sidecars, gateways and apps."""
 
-from __future__ import annotations
-
 from cli.local.cluster.hosts import Host, require_enforceable, wait_for_proxies
 from cli.local.cluster.mesh import Mesh
 from cli.local.cluster.processes import PAUSED

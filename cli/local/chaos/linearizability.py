@@ -8,8 +8,6 @@ own, which keeps the search small.
 Pure: no I/O, no clock.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The ``load`` fault: greedy clients that export, list and watch a large tree of keys, and then delete it."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Sequence

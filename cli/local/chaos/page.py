@@ -1,7 +1,5 @@
 """The HTML report of a chaos run: one file, with the web UI's stylesheet."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 

@@ -1,7 +1,5 @@
 """The printed report of a chaos run. Pure: a report in, lines of text out."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from dataclasses import dataclass

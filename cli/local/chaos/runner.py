@@ -1,7 +1,5 @@
 """Runs clients and faults against a cluster, then checks the history."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The faults of a chaos run that hit one instance of a service."""
 
-from __future__ import annotations
-
 import signal
 
 from cli.local.cluster.mesh import Mesh

@@ -3,8 +3,6 @@
 Pure: a history in, SVG text out.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from html import escape
 

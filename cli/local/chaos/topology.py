@@ -1,7 +1,5 @@
 """The nodes that a chaos run acts on: one local cluster, or several federated datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cli.local.cluster.datacenters import Datacenters

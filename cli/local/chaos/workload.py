@@ -2,8 +2,6 @@
 intentions, and record each response. With several datacenters, they use the same keys in each, through any node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -11,7 +9,7 @@ import random
 import time
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 from msgspec.structs import replace
@@ -21,10 +19,7 @@ from node.api.client.client import REQUEST_ID_HEADER
 from node.api.client.subjects.catalog import REGISTER_PATH
 from node.api.client.subjects.intentions import EXACT_PATH
 from node.api.client.subjects.kv import key_path
-
-if TYPE_CHECKING:
-    from node.api.client.results import KVEntry
-
+lazy from node.api.client.results import KVEntry
 
 MODES = ("default", "consistent", "stale")
 OPERATION_TIMEOUT_S = 8.0

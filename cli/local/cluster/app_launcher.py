@@ -3,8 +3,6 @@
 It runs as a script between the sidecar and the app, and imports only the standard library.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Faults between the services of a local cluster. They are listed in a file, and become ``request-tests`` entries."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import cached_property

@@ -1,16 +1,16 @@
 """The health check that a service of a local cluster declares with ``check``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import asyncio
 
 from cli.errors import UsageError
 from raftstate.model.values.address import LOOPBACK, host_port
-
-if TYPE_CHECKING:
-    from node.config.definitions.services_and_checks import CheckDefinition
-    from node.config.workloads import ServiceConfig
+lazy from node.agent.checks.probes import probe_for
+lazy from node.agent.checks.runner import FIRST_RUN_MAX_S, run_probe
+lazy from node.config.definitions.services_and_checks import CheckDefinition
+lazy from node.config.input.consul_json import convert
+lazy from node.config.workloads import ServiceConfig
 
 NAME = "App healthy"
 INTERVAL = "1s"
@@ -60,9 +60,6 @@ def _complete(check: dict[str, Any], port: int, replicas: int) -> dict[str, Any]
 
 
 def _parsed(check: dict[str, Any]) -> CheckDefinition:
-    from node.config.definitions.services_and_checks import CheckDefinition
-    from node.config.input.consul_json import convert
-
     return convert(check, CheckDefinition)
 
 
@@ -76,8 +73,6 @@ def retry_period_s(check: dict[str, Any]) -> float:
 
     The period lets each run finish. A script is left to its agent, because running it may have effects.
     """
-    from node.agent.checks.runner import FIRST_RUN_MAX_S
-
     definition = _parsed(check)
     period_s = FIRST_RUN_MAX_S + definition.timeout
     return period_s if definition.type() in _REPEATABLE and period_s < definition.interval else 0.0
@@ -90,11 +85,6 @@ def registration_of(check: dict[str, Any], check_id: str, instance: str) -> dict
 
 def current_status(check: dict[str, Any]) -> str:
     """Run a check once, and return its status; empty for a type that only its agent can run."""
-    import asyncio
-
-    from node.agent.checks.probes import probe_for
-    from node.agent.checks.runner import run_probe
-
     definition = _parsed(check)
     probe = probe_for(definition) if definition.type() in _REPEATABLE else None
     return asyncio.run(run_probe(probe, definition)).status if probe else ""

@@ -1,13 +1,10 @@
 """Several federated datacenters on this machine. Each is an ordinary local cluster in a subdirectory of its own."""
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
@@ -18,10 +15,8 @@ from cli.local.cluster.signals import uninterrupted
 from cli.local.cluster.supervisor import Supervisor
 from node.waiting import polls
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:
-    from node.api.client.results import LinkStatus
-
+lazy from node.api.client.results import LinkStatus
+lazy from node.host.files import write_private
 
 DATACENTERS_MAX = 5
 PORT_STEP = 1000
@@ -45,8 +40,6 @@ def plans_of(first: Plan, count: int) -> list[Plan]:
 
 def write_plans(layout: Layout, plans: Sequence[Plan]) -> None:
     """Write each datacenter's file, and the key that they share."""
-    from node.host.files import write_private
-
     with uninterrupted():
         for plan in plans:
             write_plan(Layout(layout.directory / plan.datacenter), plan)

@@ -1,7 +1,5 @@
 """What the user has edited in a cluster's file, or in its mesh files, since ``cluster up -config`` applied them."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

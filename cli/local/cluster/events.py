@@ -1,7 +1,5 @@
 """What has happened in a local cluster between two observations. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 

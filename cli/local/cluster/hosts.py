@@ -1,10 +1,8 @@
 """Faults of whole hosts. In a local cluster, a *host* is a node with the sidecars, gateways and apps on it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.node_faults import READY_TIMEOUT_S
@@ -16,9 +14,7 @@ from cli.terminal.output import one_line
 from node.host.stored_files import json_of, read_stored
 from node.waiting import polls
 from proxy.net.proc import process_state
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow, PartitionedProxy
+lazy from node.api.client.results import AgentServiceRow, PartitionedProxy
 
 _POLL_S = 0.02
 _API_WAIT_S = 3.0

@@ -1,7 +1,5 @@
 """Lets one command at a time change the members of a local cluster."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os
@@ -10,6 +8,8 @@ import struct
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+
+lazy import psutil
 
 from cli.api.other_clusters import pid_file_of
 from cli.local.cluster.layout import Layout
@@ -76,6 +76,4 @@ def _holder(name: str) -> int | None:
 
 def descends_from(pid: int) -> bool:
     """Whether a process is an ancestor of this one."""
-    import psutil
-
     return any(parent.pid == pid for parent in psutil.Process().parents())

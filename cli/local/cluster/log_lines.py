@@ -1,7 +1,5 @@
 """Parses the log file of a local process. It has `proxy.logs.formats`, and an app's own output. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

@@ -4,10 +4,7 @@ Deleting a server from the file does not remove it from Raft. So the supervisor 
 starts, and keeps a deleted node until ``cluster up`` removes it, or until the cluster no longer needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -17,9 +14,9 @@ from node.config.local_cluster import Tables, nodes_in
 from node.host.files import update_private
 from node.host.paths import exists
 from node.host.stored_files import json_of, read_or_ignore
-
-if TYPE_CHECKING:
-    from node.config.settings import ClusterConfig
+lazy from node.config.settings import ClusterConfig
+lazy from node.security.tls.contexts import TlsFiles
+lazy from raftstate.raft.membership import CommittedMembers
 
 
 def declared_nodes(layout: Layout) -> Tables:
@@ -64,9 +61,6 @@ def _write(layout: Layout, started: Tables) -> None:
 
 def stored_peers(config: ClusterConfig) -> dict[str, str]:
     """Return the address of each Raft peer, from the disks of the servers. It is empty if none has data."""
-    from node.security.tls.contexts import TlsFiles
-    from raftstate.raft.membership import CommittedMembers
-
     stored = []
     for server in config.servers():
         if not exists(server.data_dir / "raft"):  # the list is kept with the certificates, and outlasts the data

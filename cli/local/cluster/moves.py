@@ -1,12 +1,9 @@
 """Projects that were moved or copied. Their record still names the old file, which points to the old data."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -23,9 +20,7 @@ from node.host.data_dir import DataDir
 from node.host.directory import StateDirectory
 from node.host.files import is_same_file
 from node.host.paths import exists
-
-if TYPE_CHECKING:
-    from node.config.settings import ClusterConfig
+lazy from node.config.settings import ClusterConfig
 
 
 class IsCopy(CliError):

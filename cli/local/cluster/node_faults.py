@@ -1,7 +1,5 @@
 """Partitions, slow disks and slow links between the nodes of a local cluster."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Callable, Mapping, Sequence

@@ -1,12 +1,9 @@
 """The nodes of a local cluster, and their processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -19,9 +16,7 @@ from cli.local.cluster.processes import DEAD, PAUSED, Process, descendants, kill
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.installation import LICTOR
-
-if TYPE_CHECKING:
-    from node.config.settings import ClusterConfig
+lazy from node.config.settings import ClusterConfig
 
 STOP_TIMEOUT_S = 10.0
 _LOG_LINES_SHOWN = 12

@@ -1,14 +1,13 @@
 """Ports of local clusters: finding and reserving free ports, and identifying the process that holds a port."""
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import random
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+
+lazy import psutil
 
 from cli.api.other_clusters import describe, pid_file_of
 from cli.errors import CliError
@@ -16,9 +15,7 @@ from cli.local.cluster.layout import HOST, Plan
 from node.config.local_cluster import BLOCK_PORTS
 from node.host.free_ports import is_free
 from raftstate.model.values.address import host_port
-
-if TYPE_CHECKING:
-    from node.config.settings import NodeConfig
+lazy from node.config.settings import NodeConfig
 
 _OFFSETS = (0, 10000, 12000, 14000, 16000, 3000, 5000, 7000, 4000, 6000, 8000, 11000)
 """Port offsets to try in turn; 0 gives the standard ports."""
@@ -40,8 +37,6 @@ def node_ports(node: NodeConfig) -> list[tuple[str, int, bool]]:
 
 def listeners() -> dict[int, int]:
     """Return the pid that listens on each port, as far as this user may know it."""
-    import psutil
-
     try:
         entries = psutil.net_connections("inet")
     except psutil.Error:
@@ -53,8 +48,6 @@ def listeners() -> dict[int, int]:
 
 def owner_of(port: int) -> str:
     """Return the process that listens on a port, such as `` (held by redis-server, pid 42)``, if it can be found."""
-    import psutil
-
     with suppress(psutil.Error):
         if pid := listeners().get(port):
             pid_file = pid_file_of(pid)

@@ -1,7 +1,5 @@
 """What ``lictor cluster up -config`` remembers for the other commands, which take only ``-dir``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -10,6 +8,7 @@ from cli.errors import CliError
 from cli.local.cluster.workloads import Workload
 from node.config.local_cluster import RECORD_ADVICE, Placement
 from node.host.stored_files import json_of, read_stored
+lazy from node.host.files import write_private
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -35,8 +34,6 @@ def read_record(path: Path) -> Record | None:
 
 def write_record(path: Path, record: Record) -> None:
     """Store the record, readable only by its owner: it has the apps' environment variables."""
-    from node.host.files import write_private
-
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         write_private(path, msgspec.json.format(msgspec.json.encode(record)))

@@ -1,7 +1,5 @@
 """Decides which edited replicas of a local cluster keep running until it is their turn to be replaced. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The signals with which a user ends a command, and how a step that must not be cut short holds them back."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator

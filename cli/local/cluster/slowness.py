@@ -1,7 +1,5 @@
 """The slow disks and links of a local cluster: which servers have them, and what each server must simulate."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 A process has a file from its start until it is ready, or has failed to become ready.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

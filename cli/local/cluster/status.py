@@ -1,7 +1,5 @@
 """The status of a local cluster's nodes: who leads, who votes, and who is cut off."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor

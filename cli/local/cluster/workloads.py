@@ -1,12 +1,10 @@
 """The processes of a local mesh, derived from ``cluster.toml``. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,10 +17,8 @@ from node.config.local_cluster import Placement
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from proxy.transparent.settings import parse_pass
 from raftstate.model.values.clusters import qualified_name
-
-if TYPE_CHECKING:
-    from node.config.settings import ClusterConfig
-    from node.config.workloads import GatewayConfig, ServiceConfig
+lazy from node.config.settings import ClusterConfig
+lazy from node.config.workloads import GatewayConfig, ServiceConfig
 
 SERVICE = "service"
 GATEWAY = "gateway"

@@ -1,7 +1,5 @@
 """Reads input files: text, and objects in JSON or HCL."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ It follows HCL 1 as Consul uses it: a block is an object, a labelled block is an
 blocks are a list. Expressions are not supported.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.config.input.json_text import LAST_WINS

@@ -1,7 +1,5 @@
 """Reads a JSON list one item at a time, so that its length does not affect the memory that is needed."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

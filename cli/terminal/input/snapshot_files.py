@@ -1,26 +1,22 @@
 """Reads, verifies and writes snapshot files, plain or encrypted, without holding one in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError
 from node.host.pipes import SNAPSHOT_BYTES_MAX, rereadable
-
-if TYPE_CHECKING:
-    from node.security.ca.recovery import Encryption, RecoveryKey
-    from raftstate.storage.snapshot_format import SnapshotSummary
+lazy from cli.terminal.output_files import write_output
+lazy from node.security.ca.recovery import MAGIC, Encryption, RecoveryError, RecoveryKey
+lazy from raftstate.errors import RaftError
+lazy from raftstate.storage.archive import SnapshotReader
+lazy from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotSummary
 
 _READ_BYTES = 1 << 20
 
 
 def snapshot_blocks(path: Path, key: RecoveryKey | Encryption | None, size: int = _READ_BYTES) -> Iterator[bytes]:
     """Yield a file's content, decrypted if it is encrypted. Raises UserFacingError."""
-    from node.security.ca.recovery import MAGIC, RecoveryError
-
     try:
         with rereadable(path, SNAPSHOT_BYTES_MAX).open("rb") as file:
             if not file.peek(len(MAGIC)).startswith(MAGIC):
@@ -39,10 +35,6 @@ def read_snapshot(
     path: Path, on_chunk: Callable[[bytes], None], key: RecoveryKey | Encryption | None = None
 ) -> SnapshotSummary:
     """Verify a snapshot file, and call ``on_chunk`` with each chunk of the state. Raises UserFacingError."""
-    from raftstate.errors import RaftError
-    from raftstate.storage.archive import SnapshotReader
-    from raftstate.storage.snapshot_format import SnapshotDecoder
-
     advice = "take another with lictor snapshot save, or use an older one"
     reader = SnapshotReader(str(path), advice=advice)
     decoder = SnapshotDecoder(str(path), advice=advice)
@@ -59,9 +51,6 @@ def read_snapshot(
 
 def write_snapshot(path: Path, chunks: Iterable[bytes], public_key: bytes = b"") -> SnapshotSummary:
     """Write a file, but only if it is intact. ``public_key`` encrypts it."""
-    from cli.terminal.output_files import write_output
-    from node.security.ca.recovery import Encryption
-
     encryption = Encryption(public_key) if public_key else None
     summaries: list[SnapshotSummary] = []
 

@@ -1,14 +1,11 @@
 """TCP and TLS connections for health checks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
 
 from node.agent.checks.resolving import Resolve, connect_first, family_of
 from node.config.definitions.services_and_checks import CheckDefinition
@@ -17,9 +14,7 @@ from proxy.net.happy_eyeballs import open_socket
 from proxy.net.os_errors import reason_of
 from proxy.net.reachable import SocketFactory
 from proxy.net.tls_client import tls_client_context, trust_pem
-
-if TYPE_CHECKING:
-    from node.security.tls.pem_files import KeyPair
+lazy from node.security.tls.pem_files import KeyPair
 
 CLOSE_TIMEOUT_S = 0.1
 """How long to wait for the peer's TLS shutdown. Some peers keep the connection open, which is not a failure."""

@@ -3,8 +3,6 @@
 Source: ``CheckDocker`` in Consul, for which every error of the engine is critical.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from node.host.process_group import run_in_group

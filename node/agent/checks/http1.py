@@ -4,8 +4,6 @@ A check only needs the status and the end of the body. So, like Consul's client,
 stricter clients reject: long, numerous or malformed headers, repeated Content-Length, and a body after HEAD.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

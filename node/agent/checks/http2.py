@@ -4,8 +4,6 @@ They use h2, a protocol library without I/O. gRPC's request and response are enc
 Source: gRPC "Health Checking Protocol" and "gRPC over HTTP2"; RFC 9113, section 6.7 for PING.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """Decides when an app that refuses connections counts as down, and when it is probed next. Pure."""
 
-from __future__ import annotations
-
 INTERVAL_S = 5.0
 GRACE_S = 4.0
 """An app may refuse connections for this long, as during a restart."""

@@ -4,8 +4,6 @@ On Linux, an unprivileged process can send them if its group is in ``net.ipv4.pi
 CAP_NET_RAW.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ Source: Consul's "Health Checks": HTTP 2xx passes, 429 warns, anything else is c
 status 0 passes, 1 warns, any other is critical.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from http import HTTPMethod
@@ -23,6 +21,7 @@ from node.host.process_group import run_in_group
 from proxy.net.reachable import probe_port
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.values.durations import format_duration
+lazy from node.agent.checks.http2 import http2_probe
 
 _WARNING_STATUS = 429
 
@@ -135,8 +134,6 @@ def probe_for(
         case "script":
             return script_probe(definition)
         case "grpc" | "h2ping":
-            from node.agent.checks.http2 import http2_probe  # imported lazily to save memory
-
             return http2_probe(definition, resolve, tls)
     return None
 

@@ -1,7 +1,5 @@
 """Resolves check targets. Checks of external nodes may not connect to internal addresses (SSRF protection)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """The last bytes of an output that may be long."""
 
-from __future__ import annotations
-
 
 class Tail:
     """Keeps the last ``limit`` bytes of a stream, and counts the total."""

@@ -1,7 +1,5 @@
 """Saves the latest update of each TTL check, so that statuses and expiry times survive an agent restart."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

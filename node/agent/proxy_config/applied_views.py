@@ -1,7 +1,5 @@
 """Translates the versions that a proxy acknowledges into the indexes of its views. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import msgspec

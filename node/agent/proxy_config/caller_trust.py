@@ -4,8 +4,6 @@ The servers compile this from all gateways and routes, and an agent's sidecars s
 reads that view itself, so it does not depend on a sidecar's ACL token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
 

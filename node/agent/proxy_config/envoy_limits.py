@@ -1,7 +1,5 @@
 """Adapts a finished configuration for Envoy, which lacks named ports and terminating gateways. Pure."""
 
-from __future__ import annotations
-
 from itertools import chain
 
 from msgspec.structs import replace

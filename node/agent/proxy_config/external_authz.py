@@ -1,7 +1,5 @@
 """What external authorization adds to a proxy's configuration. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.model.proxy.external_authz import ExternalAuthz

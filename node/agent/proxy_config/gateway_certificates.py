@@ -1,8 +1,6 @@
 """The certificates and private keys of a gateway's listeners. The keys are fetched from a server, which decrypts
 them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

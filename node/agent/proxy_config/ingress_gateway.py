@@ -1,7 +1,5 @@
 """The configuration of an API or ingress gateway. Each listener in its entry is represented as an upstream."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

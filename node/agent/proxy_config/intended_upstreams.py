@@ -1,7 +1,5 @@
 """The upstreams that intentions allow a proxy to call, for proxies that cannot wait to ask for them on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The JWT providers that a sidecar needs: their configuration entries and key sets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ A fetched set is cached on disk and stays in use while its source is unreachable
 replaces the cached set even if it contains no usable key, because that is how an issuer revokes its last key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """The on-demand upstreams for the ClusterIPs and the pods' addresses of namespaces that are routed by Service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

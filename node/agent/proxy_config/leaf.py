@@ -10,8 +10,6 @@ The leaf of an instance is no longer renewed once the instance is deregistered, 
 The same goes for the leaf of a whole service that was registered here, once API clients stop requesting it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import importlib

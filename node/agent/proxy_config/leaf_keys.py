@@ -4,8 +4,6 @@
 that an agent without sidecars never needs.
 """
 
-from __future__ import annotations
-
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization

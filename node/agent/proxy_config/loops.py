@@ -3,18 +3,13 @@
 That instance's sidecar would pass each call back to the listener, until the host runs out of connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.values.address import LOOPBACK
-
-if TYPE_CHECKING:
-    from node.agent.local import LocalState
+lazy from node.agent.local import LocalState
 
 
 def apps_at_listener(local: LocalState, sidecar_id: str, upstream: SidecarUpstream) -> list[str]:

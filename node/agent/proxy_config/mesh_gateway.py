@@ -1,7 +1,5 @@
 """The configuration of a mesh gateway: its routing table, built from views of this and the linked clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

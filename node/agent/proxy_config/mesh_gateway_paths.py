@@ -1,7 +1,5 @@
 """Decides whether an upstream reaches other clusters through mesh gateways, and through which."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

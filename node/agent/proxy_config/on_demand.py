@@ -1,7 +1,5 @@
 """One upstream that a sidecar in transparent mode has asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 from typing import Any

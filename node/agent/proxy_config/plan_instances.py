@@ -4,8 +4,6 @@ A gateway's plan may have thousands of targets, so a change to one service recom
 are identified by `service_key`, which includes their cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import chain

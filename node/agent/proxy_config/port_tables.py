@@ -1,7 +1,5 @@
 """Watches the port tables of the services that one upstream may reach, in any cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

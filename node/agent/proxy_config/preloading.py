@@ -1,7 +1,5 @@
 """Sends a pod's sidecar the upstreams that it may need, so that a first call works without the agent and servers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The agent's views of ``request-limits`` and ``request-tests`` entries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

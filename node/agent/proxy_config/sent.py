@@ -1,7 +1,5 @@
 """The configuration that a proxy's stream has sent so far."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from itertools import chain

@@ -1,7 +1,5 @@
 """The configuration of a sidecar: the common part, transparent mode and permissive mTLS."""
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The configuration of a terminating gateway: its external services, built from views of the catalog."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

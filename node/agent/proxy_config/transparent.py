@@ -1,7 +1,5 @@
 """The transparent proxy part of a sidecar's configuration: its settings, and the upstreams created on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The ``Destination``s under a terminating gateway's wildcards that the gateway does not serve itself."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Mapping
 from typing import Any
 

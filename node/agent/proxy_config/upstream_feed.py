@@ -1,7 +1,5 @@
 """The configuration of one upstream of a sidecar, built from views of the catalog."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

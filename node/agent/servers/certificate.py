@@ -1,7 +1,5 @@
 """A client agent's certificate, which identifies it to the servers. It is replaced when the node is renamed."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import logging

@@ -4,8 +4,6 @@ A copy has the original's certificate and node ID, so it looks like the original
 lost its previous address therefore sends nothing until the leader confirms that its node's heartbeats have stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

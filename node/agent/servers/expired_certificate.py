@@ -1,7 +1,5 @@
 """How a client agent renews a certificate that has expired, with which it gets no ordinary connection."""
 
-from __future__ import annotations
-
 import random
 import ssl
 from contextlib import closing

@@ -7,8 +7,6 @@ Nothing is reset without a consistent read, whose index all later results must r
 leader that was replaced, cannot take the agent back in time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -5,8 +5,6 @@ connection, and is repeated through the own server if it fails here. A paused le
 so the own server announces each new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ It asks them for their lineage (`node.backend.protocol.lineage`). It stays conne
 report that, and it learns of a restore there at once. Otherwise all agents would keep them busy with handshakes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

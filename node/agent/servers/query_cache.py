@@ -5,8 +5,6 @@ reachable, the last result is still served, with its age. Of a large result, onl
 reader fetches the pages that have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Keeps a client agent with a Consul configuration connected after all its known servers have been replaced."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

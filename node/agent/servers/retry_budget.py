@@ -1,7 +1,5 @@
 """Limits an agent's retries, so that they cannot keep overloaded servers overloaded. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from proxy.limits.token_bucket import TokenBucket
 
 RETRIES_MAX = 200.0

@@ -1,7 +1,5 @@
 """Identical reads share an RPC, but only one that was sent after they arrived, so that they stay linearizable."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Paces an agent's subscriptions and repeated reads, and queues subscriptions that the server has no room for."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@ The state is `SidecarOrigin.awaits_app`, which the sidecar's alias check shows. 
 it outlasts a reload of the sidecar and a restart of the agent. Neither of them starts a new wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Summarizes the configuration that a sidecar was sent. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.agent.proxy_config.sent import SentConfig

@@ -1,7 +1,5 @@
 """What the agent knows about a sidecar while its configuration stream is open."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from enum import Enum, auto

@@ -5,8 +5,6 @@ incoming calls, but its app can still call its upstreams, with the last certific
 knows only that it is running, because it keeps asking for a stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -4,8 +4,6 @@ Consul opens an unauthenticated port for each check. Here the check travels over
 so no port is opened, and TCP, UDP and TLS checks work as well.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

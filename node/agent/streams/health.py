@@ -4,8 +4,6 @@ When a sidecar's process exits, its stream breaks. A process that is stopped (SI
 longer acknowledges updates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

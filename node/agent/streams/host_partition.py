@@ -1,7 +1,5 @@
 """Delivers a simulated partition of hosts (`raftstate.model.proxy.host_partition`) to this node's proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from node.agent.local import LocalService, LocalState

@@ -1,7 +1,5 @@
 """Shared rate limits: reports each local proxy's demand to the leader, and sends each proxy its share."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

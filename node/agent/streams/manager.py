@@ -1,7 +1,5 @@
 """Opens and ends the configuration streams of this node's sidecars: one for each sidecar and instance."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

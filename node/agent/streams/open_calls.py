@@ -1,7 +1,5 @@
 """Asks this node's proxies which calls they have open, for ``lictor drain``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

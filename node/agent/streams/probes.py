@@ -1,7 +1,5 @@
 """Probes that a connected sidecar makes on request, such as for `lictor why`."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The recent log lines of this node's sidecars and gateways. They outlive the process that logged them."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Sequence

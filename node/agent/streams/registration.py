@@ -1,7 +1,5 @@
 """Builds the registration of a sidecar that opens its stream."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 

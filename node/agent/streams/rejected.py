@@ -4,8 +4,6 @@ After an HTTP error, a running proxy keeps serving with its last intentions, and
 since. It therefore gets a stream with a single update, which makes it close its calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """The traffic that connected sidecars report, and how often they are asked to report it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence

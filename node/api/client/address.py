@@ -1,7 +1,5 @@
 """An agent's address, and connections to it over TCP, TLS or a Unix socket."""
 
-from __future__ import annotations
-
 import socket
 import urllib.parse
 from typing import NamedTuple
@@ -9,6 +7,7 @@ from typing import NamedTuple
 from node.api.client.tls_settings import TlsSettings
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.user_errors import UsageError
+lazy from node.api.client.tls import client_context
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 
@@ -100,8 +99,6 @@ class AgentAddress(NamedTuple):
             return _connect_unix(self.path, timeout_s)
         if self.scheme == "http":
             return self._connect_tcp(timeout_s)
-        from node.api.client.tls import client_context
-
         context = client_context(tls)
         with self._connect_tcp(timeout_s) as sock:  # the TLS socket takes over its descriptor
             return context.wrap_socket(sock, server_hostname=tls.server_name or self.host)

@@ -4,8 +4,6 @@ It retries for a bounded time during a leader election, and tags each write with
 applies each request id only once, so retries are safe. Consul ignores the id, so it gets each write only once.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -15,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
 from typing import IO, Any, NamedTuple, Self, TypedDict, Unpack
+lazy from http import HTTPStatus
 
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
 from node.api.client.errors import (
@@ -43,6 +42,7 @@ from raftstate.model.reason_codes import REASON_HEADER
 from raftstate.model.values.address import without_password
 from raftstate.model.values.input_warnings import WARNING_HEADER, warn
 from raftstate.user_errors import UsageError, UserFacingError
+lazy from node.api.client.tls import certificate_error, handshake_error
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
@@ -478,8 +478,6 @@ class ApiClient(Subjects):
 
     def _exchange_error(self, error: OSError) -> Exception:
         if self.endpoint.scheme == "https":
-            from node.api.client.tls import certificate_error
-
             # With TLS 1.3, the agent rejects a client's certificate after the handshake.
             if rejection := certificate_error(error, self.address, self.tls):
                 return rejection
@@ -487,8 +485,6 @@ class ApiClient(Subjects):
 
     def _connect_error(self, error: Exception) -> NoAgent:
         if self.endpoint.scheme == "https":
-            from node.api.client.tls import handshake_error
-
             if failure := handshake_error(error, self.address, self.tls):
                 return NoAgent(f"{failure}{self._advice_if_closed(error)}")
         advice = self.unreachable_advice
@@ -536,8 +532,6 @@ def error_for(status: int, body: bytes, reason: str | None) -> ApiError:
 
 
 def _status_phrase(status: int) -> str:
-    from http import HTTPStatus
-
     try:
         return HTTPStatus(status).phrase
     except ValueError:

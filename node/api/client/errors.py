@@ -1,7 +1,5 @@
 """The ways in which a request to an agent fails."""
 
-from __future__ import annotations
-
 from raftstate.user_errors import UserFacingError
 
 CONNECTION_LIMIT_RESPONSE = "too many concurrent connections"

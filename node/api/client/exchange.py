@@ -3,8 +3,6 @@
 `http.client` is not used, because importing it takes a third of a command's time.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator, Mapping

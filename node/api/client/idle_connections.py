@@ -1,7 +1,5 @@
 """Keeps connections open between the requests of a client, to save their round trips and TLS handshakes."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -1,7 +1,5 @@
 """Creates ACL tokens that belong to a host, and are deleted if it is expelled."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,15 +1,9 @@
 """Asks the cluster whether a node is alive or ready, and whether it can spare a server."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.client import ApiClient
 from raftstate.model.rows.catalog import AWAITED_OUTPUT, PASSING, SERF_HEALTH
 from raftstate.model.values.durations import parse_duration_s
-
-if TYPE_CHECKING:
-    from node.api.client.results import Check
+lazy from node.api.client.results import Check
 
 RECENT_CONTACT_S = 1.0
 """A server counts as healthy for some seconds after it has lost power, so it must also have just responded."""

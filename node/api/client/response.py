@@ -1,7 +1,5 @@
 """An agent's response."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple, cast
 

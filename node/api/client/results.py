@@ -8,8 +8,6 @@ are ``NotRequired``, even if this release always sends them. ``tests/data/always
 A route's own ``TypedDict`` is imported if it agrees with that. Any other type is copied, with the names on the wire.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, NotRequired, TypedDict
 
 from node.api.http.endpoints.federation import FederationResponse as FederationResponse

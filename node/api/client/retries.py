@@ -1,7 +1,5 @@
 """Decides whether a failed request is sent again, and which error its caller gets if not."""
 
-from __future__ import annotations
-
 import time
 
 from node.api.client.errors import ApiError, Busy, NoAgent, NoLeader, OutcomeUnknown, TimedOut

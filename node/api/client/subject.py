@@ -1,12 +1,11 @@
 """What the methods in `subjects/` are built from."""
 
-from __future__ import annotations
-
 import socket
 import urllib.parse
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import IO, Any, cast
+lazy import locale
 
 from node.api.client.response import Response
 from raftstate.user_errors import UsageError
@@ -141,8 +140,6 @@ def require_utf8(text: str) -> None:
     try:
         text.encode()
     except UnicodeEncodeError:
-        import locale
-
         raise UsageError(
             f"cannot write a key or name that is not valid UTF-8. The locale is {locale.setlocale(locale.LC_CTYPE)}: "
             "use UTF-8 in the terminal or script, or set PYTHONUTF8=0 to convert from the locale's encoding"

@@ -1,7 +1,5 @@
 """TLS connections to an agent. Commands import this module only for an HTTPS address, because `ssl` loads slowly."""
 
-from __future__ import annotations
-
 import os
 import ssl
 

@@ -1,7 +1,5 @@
 """The TLS settings of a connection to an agent. `node.api.client.tls` applies them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

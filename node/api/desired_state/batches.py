@@ -1,7 +1,5 @@
 """Splits a plan that is too large for one transaction into several, in an order that is safe to interrupt. No I/O."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Servers read a stored number as nanoseconds. In a file, a small number means sec
 so an export has to spell out the unit to keep the meaning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 A *row* is one object: an intention, configuration entry, ACL policy, ACL role or KV key.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import json

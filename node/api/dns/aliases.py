@@ -5,8 +5,6 @@ A real address would let the app's call bypass the mesh, and cannot tell apart t
 Aliases are not stored. After a reload, the sidecar recomputes them from its upstreams, and resets calls to any other.
 """
 
-from __future__ import annotations
-
 import socket
 
 from dnslib import QTYPE

@@ -4,13 +4,10 @@ Source: Consul's "DNS" pages and the behaviour of its agent; RFC 1035 (messages)
 records), RFC 2308 (negative answers), RFC 2782 (SRV).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import struct
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
@@ -48,9 +45,7 @@ from raftstate.model.rows.dns_name import (
 )
 from raftstate.model.values.clusters import cluster_of, peer_of, qualified_name
 from raftstate.model.values.durations import parse_duration_s
-
-if TYPE_CHECKING:
-    from node.api.dns.datacenters import OtherDatacenters
+lazy from node.api.dns.datacenters import OtherDatacenters
 
 REFRESH_S = 3600
 RETRY_S = 600

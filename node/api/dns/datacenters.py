@@ -4,11 +4,9 @@ The other datacenter filters its rows by this agent's DNS token. A federated dat
 names that were in use keep resolving while its link is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -30,9 +28,7 @@ from node.errors import NodeError, NoPath, Refused
 from raftstate.model.proxy.transparent import TAGGED_ADDRESS, MeshService
 from raftstate.model.rows.catalog import CRITICAL, KIND_INGRESS_GATEWAY, InstanceHealth, Node
 from raftstate.model.values.name_case import name_key
-
-if TYPE_CHECKING:
-    from node.multicluster.consul_fallback.client import ConsulFallback
+lazy from node.multicluster.consul_fallback.client import ConsulFallback
 
 MEMOS_MAX = 1024
 

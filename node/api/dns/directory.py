@@ -1,7 +1,5 @@
 """The service and node data for DNS, read from this node's views and filtered by ACLs."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Selects a node's or instance's address for each IP family from its tagged addresses. Pure."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from contextlib import suppress

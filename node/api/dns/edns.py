@@ -3,8 +3,6 @@
 Source: RFC 6891 (EDNS), RFC 7871 (EDNS Client Subnet).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 

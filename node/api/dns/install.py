@@ -1,16 +1,11 @@
 """Installs DNS."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 from node.agent.host import Host
 from node.api.dns.server import DnsServer
 from node.config.endpoints import dns_endpoints
-
-if TYPE_CHECKING:
-    from node.multicluster.consul_fallback.client import ConsulFallback
+lazy from node.multicluster.consul_fallback.client import ConsulFallback
 
 
 def install(host: Host, fallback: ConsulFallback | None) -> list[DnsServer]:

@@ -1,7 +1,5 @@
 """Selects a service's instances for DNS: nearest first, in random order, without iterating over all of them."""
 
-from __future__ import annotations
-
 import ipaddress
 import random
 import re

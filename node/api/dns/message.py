@@ -6,8 +6,6 @@ cost depends only on what is sent. Requests are parsed by dnslib.
 Source: RFC 1035 (messages, name compression), RFC 2782 (a SRV target is not compressed).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Forwards queries for other domains to the configured DNS servers (Consul's ``recursors``)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -5,8 +5,6 @@ A repeated request is not parsed again, and needs no task. Replies with several 
 Prepared queries and recursive lookups are not cached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 

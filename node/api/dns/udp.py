@@ -4,8 +4,6 @@ The event loop's transports cannot choose the source of a datagram. On a wildcar
 from the route to the client, and a resolver discards such a reply.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

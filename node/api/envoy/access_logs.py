@@ -1,7 +1,5 @@
 """Envoy access logs, as configured by ``AccessLogs`` in ``proxy-defaults``. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

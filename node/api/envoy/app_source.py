@@ -1,7 +1,5 @@
 """Chooses the source address of Envoy's connections to its app; see `raftstate.model.proxy.caller_address`."""
 
-from __future__ import annotations
-
 import socket
 
 from proxy.net.own_address import own_address

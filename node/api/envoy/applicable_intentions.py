@@ -1,7 +1,5 @@
 """The intentions that apply to one instance, with the denials of other spellings merged in. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

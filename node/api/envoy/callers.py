@@ -9,8 +9,6 @@ The listener's version encodes the chains' generations, so that an agent's resta
 chain's rules must not grow with the number of callers, because listeners are sent in full.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

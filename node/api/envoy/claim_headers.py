@@ -9,8 +9,6 @@ for ``x-role``, because PHP treats them as the same header. It then saves the he
 removed, because permissions match those as they were sent.
 """
 
-from __future__ import annotations
-
 from node.api.envoy import jwt_forwarding, lua, rbac, types
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import EnvoyConfig

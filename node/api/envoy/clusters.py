@@ -1,7 +1,5 @@
 """Envoy's clusters, endpoints and secrets: the local app, the upstreams' instances, the certificates. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote

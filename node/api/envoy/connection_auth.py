@@ -1,7 +1,5 @@
 """Keeps connection-based authentication (NTLM, Negotiate) from leaking to an Envoy's other clients. Pure."""
 
-from __future__ import annotations
-
 from node.api.envoy.types import EnvoyConfig, header_matches, state_filter
 
 _SCHEMES = "(?i)(NTLM|Negotiate|Nego2|Kerberos)( .*)?"

@@ -5,8 +5,6 @@ sent or reported by the subscriber, regardless of ACKs. A rejected version is no
 previous one until the resource changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 

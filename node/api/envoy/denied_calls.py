@@ -3,8 +3,6 @@
 It covers calls that Envoy rejected and calls that audit mode allowed. Other calls are not logged and cost nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.envoy import types

@@ -4,8 +4,6 @@ Envoy ACKs a listener before it has requested that listener's filters. It then d
 whose open connections keep serving meanwhile.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import msgspec

@@ -5,8 +5,6 @@ target, because Envoy then keeps using them. With one, all other requests would 
 the responses that a sidecar sends for a dead or hung app, which have a header, and few of the app's own.
 """
 
-from __future__ import annotations
-
 from node.api.envoy.types import EnvoyConfig
 from proxy.message.local_reply import APP_DOWN_HEADER, APP_FAILURES, FAILURES_TO_EJECT
 

@@ -5,8 +5,6 @@ check has passed. Later requests are held open until their instance is deregiste
 fail. Unknown instances are healthy: a check can only close connections, never authorize them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

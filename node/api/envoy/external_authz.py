@@ -1,7 +1,5 @@
 """Envoy's filters for external authorization. They decide as `proxy.filters.external_authz` does. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.api.envoy import lua, plan

@@ -5,8 +5,6 @@ is logged, because only the earlier ones show whether its protocol has responses
 At low request rates, the sample therefore overestimates the share of failures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

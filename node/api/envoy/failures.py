@@ -1,7 +1,5 @@
 """Confines an exception during compilation to the part of an Envoy's configuration that raised it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

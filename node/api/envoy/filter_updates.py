@@ -11,8 +11,6 @@ RBAC reads metadata that earlier filters store, but Envoy updates each filter, a
   its previous chain may still be serving.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping
 

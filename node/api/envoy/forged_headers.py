@@ -3,8 +3,6 @@
 CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some servers present trailers as headers.
 """
 
-from __future__ import annotations
-
 from node.api.envoy.permissions import other_spellings
 from node.api.envoy.types import EnvoyConfig, extension
 from proxy.matching.method_override import OVERRIDE_HEADERS

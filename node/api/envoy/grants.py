@@ -1,7 +1,5 @@
 """What an intention allows, as RBAC permissions. Each distinct list of L7 permissions is compiled only once."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from dataclasses import dataclass

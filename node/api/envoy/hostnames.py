@@ -4,8 +4,6 @@ Envoy's DNS clusters would not do: one cluster cannot mix them with EDS, and is 
 As in the built-in sidecar, a hostname is one endpoint, whose addresses are tried in turn (Happy Eyeballs).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

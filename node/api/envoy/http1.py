@@ -1,7 +1,5 @@
 """Envoy's HTTP/1.x options and limits, chosen to accept what a Lictor sidecar accepts. Pure."""
 
-from __future__ import annotations
-
 from node.api.envoy.types import EnvoyConfig
 from proxy.http.options import HttpOptions
 

@@ -4,8 +4,6 @@ The filter rejects nothing itself; RBAC does. So if the filter, a provider or it
 require a JWT are rejected.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

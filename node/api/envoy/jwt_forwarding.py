@@ -4,8 +4,6 @@ Envoy's own ``claim_to_headers`` reads every dot in a claim's name as a path sep
 Its ``jwt_authn`` filter also cannot remove a cookie, or remove a JWT only after all providers have seen it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from node.api.envoy import jwt, lua

@@ -3,8 +3,6 @@
 They only determine which connections get their own filter chain. Authorization does not depend on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from node.backend.state_reads.live_views import View, Views, ViewSet

@@ -3,8 +3,6 @@
 Envoy presents the versions of its clusters when it reconnects, so the lineage is appended to those.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.envoy import types

@@ -1,7 +1,5 @@
 """Counts an Envoy's open calls with the load reporting service (LRS). Envoy reports only when it is asked to."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

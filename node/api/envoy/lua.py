@@ -1,7 +1,5 @@
 """Lua literals, and the configuration of Envoy's Lua filter. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

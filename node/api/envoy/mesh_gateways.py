@@ -4,8 +4,6 @@ Envoy identifies an endpoint by its address, so it cannot have one for each inst
 become the endpoints instead, and the remote gateway chooses the instance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Importing this module registers every message that may be inside an ``Any``, which parsing the JSON form requires.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import pkgutil

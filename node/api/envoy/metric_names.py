@@ -4,8 +4,6 @@ The clusters keep their own names. The bootstrap's tags split these names into l
 (:mod:`node.processes.sidecar.envoy_tags`).
 """
 
-from __future__ import annotations
-
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import EnvoyConfig
 from raftstate.model.proxy.settings import CONSUL_METRIC_NAMES

@@ -5,8 +5,6 @@ An app that refuses the upgrade then reads those bytes as further requests, whic
 reject the HTTP mesh listener altogether.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.envoy.types import EnvoyConfig

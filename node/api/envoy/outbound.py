@@ -3,8 +3,6 @@
 Only filter chains and their matcher depend on the mesh's services, so a change drains no other connection. Pure.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What is known about the start of the paths that a permission matches; see `node.api.envoy.request_view`. Pure."""
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from typing import NamedTuple

@@ -9,8 +9,6 @@ The semantics are those of :mod:`proxy.authz.permission`. Paths and headers are 
 - A text that a regex cannot decide (:mod:`node.api.envoy.stored_text`) matches a ``deny``, and never an ``allow``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import product, takewhile

@@ -4,8 +4,6 @@ Redirected connections reach the chain on the mesh listener, by their original p
 registered port, unless the app uses the same number: Envoy could then take the port before the app starts.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Any
 

@@ -4,8 +4,6 @@ Each resolver becomes a cluster with priorities: the target's instances, then th
 uses the next priority only when no instance of the previous one is healthy, as a Lictor sidecar does.
 """
 
-from __future__ import annotations
-
 import re
 
 from node.api.envoy.permissions import value_matcher

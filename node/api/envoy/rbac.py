@@ -9,8 +9,6 @@ serial number. The listener stores the subject and serial number in filter state
 :data:`SERIAL_KEY`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 The probes are TCP health checks. Those that are redirected reach the outbound listener, which logs them to the agent.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.envoy import denied_calls, listeners, types

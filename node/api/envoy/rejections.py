@@ -5,8 +5,6 @@ therefore remembers what each accepted resource permits. If Envoy rejects an upd
 revokes access, it is sent a filter that denies the affected callers, or its mesh listener is removed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple

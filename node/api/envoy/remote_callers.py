@@ -7,8 +7,6 @@ whatever order Envoy applies its resources. With one SPIFFE validator for all do
 name as a second SAN, which RBAC would match.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

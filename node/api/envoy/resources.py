@@ -1,7 +1,5 @@
 """All of an Envoy's resources, compiled from a snapshot. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence

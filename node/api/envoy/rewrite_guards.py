@@ -4,8 +4,6 @@ The built-in proxy decides this for each request (:mod:`proxy.router.rewrite_ali
 so it also rejects some unusual paths that are harmless.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -3,8 +3,6 @@
 Its code is a part of the routes that need it, so both change together, and no connection closes.
 """
 
-from __future__ import annotations
-
 from node.api.envoy import lua, stored_text
 from node.api.envoy.stored_text import NAMESPACE, form_for, matching
 from node.api.envoy.types import LUA_TYPE, EnvoyConfig, metadata_matcher

@@ -4,8 +4,6 @@ They have the same sources as a Lictor sidecar's (:mod:`proxy.clusters.settings`
 configuration entries, then the plan, then the defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

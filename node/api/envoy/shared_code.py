@@ -7,8 +7,6 @@ The routes take the name of their `request_view` filter, which lists the feature
 are sent before the RBAC filters that rely on the code, and are kept as long as a replaced filter is.
 """
 
-from __future__ import annotations
-
 from node.api.envoy import external_authz, lua, types
 from node.api.envoy.resources import Resources
 from node.api.envoy.types import ADS, LUA_TYPE, EnvoyConfig

@@ -1,7 +1,5 @@
 """A sidecar's whole configuration, merged from its stream of updates. Pure."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

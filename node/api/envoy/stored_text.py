@@ -5,8 +5,6 @@ a *narrow* form, with one placeholder byte for each character beyond ASCII. An e
 characters apart matches that form exactly as the built-in proxy matches the text.
 """
 
-from __future__ import annotations
-
 from node.api.envoy.types import EnvoyConfig
 from raftstate.model.values.byte_regex import BEYOND_ASCII, IGNORES_CASE, needs_unicode
 

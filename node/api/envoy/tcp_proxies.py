@@ -6,8 +6,6 @@ change with the filter's cluster or access log: open connections keep the previo
 An HTTP connection manager stays in its chain, because it subscribes to routes and filters itself.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote, unquote
 
 from node.api.envoy import access_logs, types

@@ -1,7 +1,5 @@
 """Envoy's type URLs, names of resources, and message parts that many resources share. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ off slow readers of downloads and upgraded connections. So uploads get their own
 by ALPN, and each filter chain has a copy for them.
 """
 
-from __future__ import annotations
-
 from node.api.envoy.connection_auth import HAS_CONNECTION_AUTH
 from node.api.envoy.types import EnvoyConfig, header_matches, state_filter
 

@@ -6,8 +6,6 @@ one instance cannot be closed separately (:mod:`node.api.envoy.withdrawn_endpoin
 a new generation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Sequence

@@ -13,8 +13,6 @@ With a drain time, a deregistered instance just leaves the cluster, because Envo
 once none is healthy. The instance's own proxy closes the connections that outlast the drain.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The aiohttp application: all routes of the API, and the pipeline that serves them."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.agent.agent import LocalAgent

@@ -1,7 +1,5 @@
 """Combines a node's token resolver with its agent's tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -7,8 +7,6 @@ that the first server has checked (`node.backend.acl.token_versions`).
 A call from another datacenter has an empty node name, and only the permissions of its token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial

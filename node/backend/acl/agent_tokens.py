@@ -1,7 +1,5 @@
 """The tokens that an agent uses itself."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Its token has write access to both the node and the service ``k8s-sync-CLUSTER``.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from node.backend.acl.permissions import Permission, node_write, service_write

@@ -4,8 +4,6 @@ Source: the "ACL required" tables of Consul's API pages. Some depend on the stor
 service requires the permission for the name under which it is registered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeGuard
 
@@ -27,6 +25,7 @@ from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.command_nodes import nodes_in, with_nodes
+lazy from raftstate.state.families import write_permission
 
 Lookup = Callable[[Any, StoredRows], Awaitable[list[Permission]]]
 _KEY_WRITES = (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock)
@@ -38,8 +37,6 @@ async def required_permissions(command: Any, stored: StoredRows) -> tuple[Permis
         return static(command)
     lookup = STATE_DEPENDENT_PERMISSIONS.get(type(command))
     if lookup is None:
-        from raftstate.state.families import write_permission  # imported late: client agents seldom need it
-
         permission = write_permission(type(command))
         return (
             (Permission(permission, WRITE),)

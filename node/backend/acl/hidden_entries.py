@@ -1,7 +1,5 @@
 """Whether ACLs change a service's discovery chain."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

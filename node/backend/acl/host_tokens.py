@@ -5,8 +5,6 @@ look them up, so the host's own servers vouch for them. That needs no further tr
 every global token.
 """
 
-from __future__ import annotations
-
 from node.backend.acl.tokens import Principal, lookup_key, principal_of
 from raftstate.acl import DENY, READ
 from raftstate.model.rows.acl import MANAGEMENT_ID, Grants, Token

@@ -1,7 +1,5 @@
 """The initial management token, from the file in a node's configuration."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The texts are those of Consul's agent, which users search for.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 `raftstate.state.families` has the functions that run them, which client agents do not load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from operator import attrgetter

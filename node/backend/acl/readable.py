@@ -3,8 +3,6 @@
 Values are rows of the state or, if they come from another server, built-in types in Consul's JSON format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any

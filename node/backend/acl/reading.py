@@ -4,8 +4,6 @@ Callers cannot infer what is hidden, because later steps, such as filter express
 the visible rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The internal keys that hold secrets. Reading them needs the same permission as a snapshot. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,18 +1,14 @@
 """The stored rows on which a write's permissions depend."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.model.values.name_case import name_key
-
-if TYPE_CHECKING:
-    from raftstate.state.store import Store
+lazy from raftstate.state.store import Store
 
 RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 """(query, params) -> the result as built-in types."""

@@ -5,8 +5,6 @@ with its calls to the leader. If one differs from the leader's, the leader execu
 `OutdatedToken`. The request then runs again, with the leader's tokens. An unchanged token costs no round trip.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar

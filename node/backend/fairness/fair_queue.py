@@ -4,8 +4,6 @@ An item belongs to a *flow*, named by a path such as (node, token). At each leve
 goes next. A flow that was idle starts level with the one that was served last, so it cannot save up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from heapq import heappop, heappush, heapreplace
 from itertools import count

@@ -5,8 +5,6 @@ Connections and the Raft log are first in, first out. So every other request wai
 A large write holds its body in memory while it waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

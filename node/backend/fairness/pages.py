@@ -4,8 +4,6 @@ Whether a page ends at a row depends on that row's content. So a change to a res
 and every server cuts the same rows into the same pages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import zlib

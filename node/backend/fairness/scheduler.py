@@ -5,8 +5,6 @@ few and short, steps run at once. The others wait in a fair queue for a slice. W
 and heartbeats, runs in every iteration. A long loop calls `pause`, which ends its step when the slice is over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math

@@ -1,7 +1,5 @@
 """Concurrent parts of a request. In a plain task, they would run outside the fair queue, and be charged to nobody."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Coroutine
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What each caller has recently cost this node."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

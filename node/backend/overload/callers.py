@@ -1,7 +1,5 @@
 """Ranks callers by their cost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from heapq import nlargest
 

@@ -1,7 +1,5 @@
 """Applies Consul's ``limits.request_limits``, ``limits.rpc_rate`` and ``performance.raft_multiplier``."""
 
-from __future__ import annotations
-
 import logging
 import time
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """A rate limit that falls on the callers who exceed it. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from proxy.limits.token_bucket import TokenBucket

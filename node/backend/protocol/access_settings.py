@@ -1,14 +1,10 @@
 """Finds and describes the access settings in which agents differ from the servers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
-if TYPE_CHECKING:
-    from node.config.settings import ClusterConfig
+lazy from node.config.settings import ClusterConfig
 
 ACL_ENABLED = "acl_enabled"
 ACL_POLICY = "acl_default_policy"

@@ -1,7 +1,5 @@
 """The records of the audit log, and the RPCs that read it. The CLI imports this module too."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Any
 

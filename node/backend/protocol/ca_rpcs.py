@@ -1,7 +1,5 @@
 """The operator RPCs for the CAs' schedules, the mesh's old roots, and the external CA that signs its root."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 from node.backend.protocol.declarations import (

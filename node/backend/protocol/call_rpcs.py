@@ -1,7 +1,5 @@
 """The calls that the servers remember, and the RPCs by which they exchange them and supply them to predictions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """On whose behalf a task works. Writes and operator RPCs carry this to the servers, for the audit log."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 import msgspec

@@ -1,7 +1,5 @@
 """The RPCs that change canary rollouts, and the form in which the API shows a rollout."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The RPCs for the health of Raft: its progress, as ``lictor status`` shows it, and the repair of a server."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated
 

@@ -5,8 +5,6 @@ holds every decision that depends on which RPC it is. It is sent as a name and a
 (`node.backend.protocol.wire.OperatorRequest`), because servers of other releases may know fewer or more fields.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping
 from enum import Enum, IntEnum, auto

@@ -1,7 +1,5 @@
 """The RPCs with which a node that exits, or cannot finish its start, tells the servers why."""
 
-from __future__ import annotations
-
 from node.backend.protocol.declarations import Callers, OperatorRpc, Retry, Reveals, Spec
 from raftstate.model.wire import Wire
 

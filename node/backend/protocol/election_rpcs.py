@@ -1,7 +1,5 @@
 """The record that each new leader writes, from which the history gets elections and lost quorums."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from node.backend.protocol.declarations import OPERATOR_READ, Callers, OperatorRpc, Retry, Spec

@@ -1,7 +1,5 @@
 """The RPCs that find out whether the proxies have applied what is stored. See `node.server.enforcement`."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated
 

@@ -4,8 +4,6 @@ The server identifies the agent by its node certificate, so no ACL token is need
 results of its assigned checks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The records of the history, as they are stored and sent, and the RPCs that read and purge them."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """The operator RPCs for stored join tokens, for expelling hosts, and for the tokens of a host's pods."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from msgspec.structs import replace

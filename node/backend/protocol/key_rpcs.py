@@ -1,7 +1,5 @@
 """The operator RPCs for the cluster's key ring, ``lictor secure`` and backups."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from node.backend.protocol.declarations import (

@@ -1,7 +1,5 @@
 """Writes that require a feature level are rejected until all servers support it. See `raftstate.model.levels`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
@@ -16,6 +14,7 @@ from node.errors import NodeError, Refused
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level
+lazy from raftstate.state.envelope import any_command
 
 LEVEL_UNSUPPORTED = "level"
 """The reason code if a server runs an older release."""
@@ -32,8 +31,6 @@ ServerLevels = Mapping[str, int | None]
 
 @cache
 def _commands() -> msgspec.msgpack.Decoder[Command]:
-    from raftstate.state.envelope import any_command  # loads the whole state machine, which client agents do not need
-
     return msgspec.msgpack.Decoder(any_command())
 
 

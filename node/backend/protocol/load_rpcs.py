@@ -1,7 +1,5 @@
 """The RPC that reports who loads the servers, and how they have coped."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The operator RPCs of a live migration from Consul."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from node.backend.protocol.declarations import OPERATOR_READ, OPERATOR_WRITE, Callers, Need, OperatorRpc, Retry, Spec

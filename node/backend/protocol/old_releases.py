@@ -4,8 +4,6 @@ Such a node supports less than `OLDEST_LEVEL`. An agent of 0.14.0 states its lev
 heartbeats. So the version in the catalog decides whether a heartbeat without a level counts.
 """
 
-from __future__ import annotations
-
 from node.errors import NodeError
 from node.version import PREVIOUS_RELEASE, is_too_old
 from raftstate.model.rows.catalog import VERSION_META, Check, Node

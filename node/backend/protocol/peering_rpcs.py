@@ -1,7 +1,5 @@
 """The operator RPCs for peerings, available on any node. `Backend.peer` reads what a peer exports."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from node.backend.interface import Reads

@@ -1,7 +1,5 @@
 """The operator RPCs of replication from the primary datacenter, which any node can call."""
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from node.backend.interface import Reads

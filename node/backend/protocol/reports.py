@@ -1,7 +1,5 @@
 """What an agent reports to its server about the traffic of its sidecars, and the RPCs that send and read it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

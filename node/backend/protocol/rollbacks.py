@@ -4,8 +4,6 @@ A recovery or a restore continues from an earlier state, and drops the writes th
 reuse their indexes. So the state records each such *rollback*, and backups carry that record.
 """
 
-from __future__ import annotations
-
 from node.backend.protocol.declarations import Callers, Need, OperatorRpc, Retry, Spec
 from raftstate.acl import WRITE
 from raftstate.model.rows.kv import INTERNAL_PREFIX

@@ -9,8 +9,6 @@ Agents do not resume TLS sessions: tickets do not survive a server's crash, and 
 certificates.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """The client's end of an RPC connection: calls, streams, uploads, and `dial`, which opens the connection."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

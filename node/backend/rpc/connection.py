@@ -3,8 +3,6 @@
 The two ends, which give frames their meaning, are `server.py` and `client.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -3,8 +3,6 @@
 Bodies are MessagePack too and are not decoded here. A frame's length is checked before memory is allocated for it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Annotated

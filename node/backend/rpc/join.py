@@ -4,8 +4,6 @@ The server's certificate cannot be verified yet. So the server first proves that
 is bound to its certificate (`node.security.tls.join_tokens`). Only then does the host send its own proof.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Asks a server of another cluster for its lineage. Nothing else is sent there."""
 
-from __future__ import annotations
-
 from node.backend.protocol.lineage import UNKNOWN_ANCESTOR, Lineage
 from node.backend.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.backend.rpc.client import ClientConnection

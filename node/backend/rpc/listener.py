@@ -1,8 +1,6 @@
 """A server's port for RPC and Raft. It uses mTLS, and ALPN selects the protocol. Each rejected connection is logged
 with its address and the reason."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

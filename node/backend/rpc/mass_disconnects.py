@@ -1,8 +1,6 @@
 """Detects mass disconnects. Many connections breaking within seconds indicate a problem with the network or a server,
 not with their agents. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections import deque
 
 WINDOW_S = 5.0

@@ -5,8 +5,6 @@ much memory, a *feeding* version of the second responds through a `Feed`. An *im
 waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Protocol

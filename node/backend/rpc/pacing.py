@@ -5,8 +5,6 @@ queued and sent as `Part` frames. Size classes take turns, as do the calls withi
 responses are neither counted nor queued, so they wait behind at most one window of data in the network.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

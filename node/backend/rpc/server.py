@@ -1,7 +1,5 @@
 """The server's end of an RPC connection: dispatches methods by name, with deadlines and a concurrency limit."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

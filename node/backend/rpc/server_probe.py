@@ -3,8 +3,6 @@
 The client offers `ALPN_PROBE`. After the mTLS handshake, the server sends one `ServerState` and disconnects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

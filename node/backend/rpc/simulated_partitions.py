@@ -4,8 +4,6 @@ A node drops every raft and RPC message to and from the peers that it blocks. Wi
 messages from them. The cluster supervisor configures the nodes on both sides of a partition.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Every node on the path watches only its next hop, so the error names the node or link that has stalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager

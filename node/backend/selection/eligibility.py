@@ -4,8 +4,6 @@ Only a check of the app or of its node says that the app must not be called. A s
 or stops, says nothing about the app: such an instance is called if no healthy one is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 

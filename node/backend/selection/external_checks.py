@@ -3,8 +3,6 @@
 It uses rendezvous hashing (Thaler and Ravishankar 1998): when an agent fails, only its checks are reassigned.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ Failover runs on a server of the query's own datacenter (`node.server.rpc.query_
 can decrypt the query's token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds the ingress gateways that route to a service, according to the configuration entries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

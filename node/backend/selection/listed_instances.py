@@ -1,7 +1,5 @@
 """Converts the instances in a service health view to endpoints for sidecars, once per change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ comes from a node's ``zone`` in cluster.toml (or ``zone`` and ``region`` in its 
 of a service's registration, which takes precedence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What named ports add to a proxy's configuration. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Completes an upstream's plan with what its peers export: each service's protocol, splits and subsets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

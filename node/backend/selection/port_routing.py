@@ -5,8 +5,6 @@ that has never had ``Ports``, and a router's route reaches its destination's own
 resolves only for a service's own ports, not for those of its targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Finds the port names that services declare."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.backend.interface import Reads

@@ -1,7 +1,5 @@
 """Running prepared queries, for the HTTP API and for DNS: find the query, render it, and choose the instances."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

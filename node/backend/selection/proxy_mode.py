@@ -1,7 +1,5 @@
 """Whether a proxy is in direct or transparent mode, from its registration and the configuration entries. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ target to endpoints. Does no I/O.
 The registration takes precedence over ``service-defaults``, which takes precedence over ``proxy-defaults``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

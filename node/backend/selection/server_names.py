@@ -1,7 +1,5 @@
 """Maps Raft IDs to node names. A renamed server keeps its Raft ID, and is matched by address. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 SERVER_SERVICE = "consul"

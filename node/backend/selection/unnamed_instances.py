@@ -3,8 +3,6 @@
 A native application requests its certificate by the service's name, and so does Consul's proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

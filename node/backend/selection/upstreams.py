@@ -5,8 +5,6 @@ service on PORT that the source may reach. It is an error if there is no such se
 the sidecar's own app resolves to that app.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable
 

@@ -3,8 +3,6 @@
 A row without a WAN address keeps its own. An instance without an address of its own uses its node's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -8,8 +8,6 @@ A token that may read everything below a prefix is authorized once. For other to
 once for all tokens with the same key rules. The token is checked again after the rows are read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 

@@ -1,7 +1,5 @@
 """Waits until this node knows a leader. Any number of waiting requests share one timer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any

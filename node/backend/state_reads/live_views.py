@@ -4,8 +4,6 @@ A view is kept while it is in use, and for :data:`IDLE_TIMEOUT_S` afterwards. Wh
 its last rows. Listeners are called on the event loop after each change, one after the other; they must not block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -1,7 +1,5 @@
 """Blocking queries wait for a change of their node's own state. They must stop waiting when none can arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable

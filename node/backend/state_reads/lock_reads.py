@@ -1,7 +1,5 @@
 """Recognizes the reads with which a lock's holder may be watching its lock. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.model.rows.kv import KVEntry

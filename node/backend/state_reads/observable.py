@@ -1,7 +1,5 @@
 """A base class for observable state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Sends a large result from a server to an agent: the pages that the agent lacks, and the digests of all."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from typing import Any, cast

@@ -1,10 +1,8 @@
 """Reads on this process's state machine: queries, blocking queries and views."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.backend.acl.queries import check_declared, query_spec
 from node.backend.fairness.pages import PagedRows, paginate
@@ -19,13 +17,11 @@ from raftstate.state.changed_revocations import changed_revocations
 from raftstate.state.families import BadQuery, queries, start_query
 from raftstate.state.migration_tables import OwnedByConsul
 from raftstate.state.result import ReadResult, Scan
-
-if TYPE_CHECKING:
-    from raftstate.replica.watch import Watches
-    from raftstate.state.changes import WatchKey
-    from raftstate.state.machine import Applied as MachineApplied
-    from raftstate.state.machine import StateMachine
-    from raftstate.state.recent import Mark
+lazy from raftstate.replica.watch import Watches
+lazy from raftstate.state.changes import WatchKey
+lazy from raftstate.state.machine import Applied as MachineApplied
+lazy from raftstate.state.machine import StateMachine
+lazy from raftstate.state.recent import Mark
 
 STARTED_MAX = 32
 

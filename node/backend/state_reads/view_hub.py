@@ -8,8 +8,6 @@ Changes for thousands of subscribers, or of thousands of views after a restore, 
 milliseconds, so that raft, heartbeats and requests are served in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -17,18 +15,16 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from node.backend.acl.queries import query_spec
 from node.backend.interface import ViewEvent
 from node.backend.rpc.methods import Feed
 from node.backend.state_reads.views import Rows, apply_changes, canonical, difference, rows_of, split_canonical
 from node.errors import NodeError, Unreachable
-
-if TYPE_CHECKING:
-    from raftstate.state.catalog_queries import ChangedRows
-    from raftstate.state.changes import WatchKey
-    from raftstate.state.result import ReadResult
+lazy from raftstate.state.catalog_queries import ChangedRows
+lazy from raftstate.state.changes import WatchKey
+lazy from raftstate.state.result import ReadResult
 
 log = logging.getLogger("lictor.views")
 

@@ -4,8 +4,6 @@ The state machine's rows are immutable and replaced whole, so an unchanged row i
 identity. Only rows that a query builds (an instance with its checks) are compared field by field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``provider=aws``: lists EC2 instances (API version 2016-11-15) or ECS tasks (2014-11-13) by tag."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

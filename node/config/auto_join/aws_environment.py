@@ -1,7 +1,5 @@
 """Finds the AWS region, endpoints and credentials, in the same places and order as the AWS SDK for Go."""
 
-from __future__ import annotations
-
 import configparser
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """``provider=azure``: lists network interfaces through Azure Resource Manager, by tag or by scale set."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode

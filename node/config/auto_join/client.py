@@ -1,7 +1,5 @@
 """The HTTP client of one lookup. It bounds each request, and keeps credentials out of error messages."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

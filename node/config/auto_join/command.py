@@ -3,8 +3,6 @@
 Its arguments and its standard error may contain credentials, so neither is logged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from node.config.auto_join.errors import AutoJoinError

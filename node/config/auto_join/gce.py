@@ -1,8 +1,6 @@
 """``provider=gce``: lists Compute Engine instances (API v1) by network tag or label, with Application Default
 Credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Looks up the addresses of one auto-join entry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Keeps the addresses of a ``retry_join`` list up to date."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -13,6 +11,7 @@ from node.config.auto_join.errors import AutoJoinError
 from node.config.auto_join.sources import is_source, parse_source
 from node.tasks import Tasks
 from raftstate.backoff import Backoff
+lazy from node.config.auto_join.lookup import look_up
 
 log = logging.getLogger("lictor.join")
 
@@ -76,8 +75,6 @@ class _Lookup:
 
     async def run(self) -> None:
         """Look the entry up, and log the outcome."""
-        from node.config.auto_join.lookup import look_up  # only nodes that use auto-join load the providers
-
         try:
             found = sorted(await look_up(self._source, self._environment))
         except AutoJoinError as error:

@@ -1,7 +1,5 @@
 """AWS Signature Version 4, for POST requests without a query string. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Mapping

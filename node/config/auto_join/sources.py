@@ -1,7 +1,5 @@
 """Parses and validates auto-join entries: ``provider=NAME key=value ...`` and ``exec=COMMAND``. Pure."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Mapping

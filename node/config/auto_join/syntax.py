@@ -3,8 +3,6 @@
 Any part of an entry may be a secret, so errors give a position instead of quoting the text.
 """
 
-from __future__ import annotations
-
 import re
 
 from node.config.auto_join.errors import AutoJoinError

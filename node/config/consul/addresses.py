@@ -1,7 +1,5 @@
 """Addresses in Consul's configuration: IP addresses, and templates that select one of the host's addresses. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

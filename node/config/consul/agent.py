@@ -1,7 +1,5 @@
 """A Consul agent configuration, translated into Lictor's terms."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the ``audit`` block of a Consul configuration. Pure. A sink that cannot be used is never an error."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Consul's ``connect.ca_provider`` and the provider's part of ``connect.ca_config``. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Service and check definitions in configuration files, in the form that the agent registers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

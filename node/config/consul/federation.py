@@ -1,7 +1,5 @@
 """Reads the WAN federation settings from a Consul configuration. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

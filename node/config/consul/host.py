@@ -1,7 +1,5 @@
 """A host's network addresses, from which templates in Consul's configuration select."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reads the join and bootstrap settings from a Consul configuration. Pure."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Reads the gossip keys that a Consul agent has saved in its data directory."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

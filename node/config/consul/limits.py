@@ -1,7 +1,5 @@
 """Translates Consul's request rates and ``raft_multiplier``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.config.consul.parsed_config import ParsedConfig

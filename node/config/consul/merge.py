@@ -3,8 +3,6 @@
 Source: Consul's ``agent/config/merge.go``: the later value wins, lists are concatenated, and tables are merged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Consul's flags and files as an addition to a ``cluster.toml``, without Consul's defaults. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Validates and classifies a merged configuration, using the table in `node.config.consul.keys`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the agent tokens that Consul has saved in its data directory, if ``acl.enable_token_persistence`` is set."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.config.token_kinds import TOKEN_KINDS, token_kind

@@ -5,8 +5,6 @@ Source: HashiCorp's go-sockaddr, package ``template``. A template is a source of
 ``include``, ``exclude``, ``sort``, ``limit``, ``offset`` and ``unique``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable

@@ -1,16 +1,15 @@
 """Facts about this host that are needed to translate Consul configuration: its name and network interfaces."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import ipaddress
+
+lazy import psutil
 
 from proxy.net.proc import proc_rows
-
-if TYPE_CHECKING:
-    from node.config.consul.host import Host, Interface
+lazy from node.config.consul.host import Host, Interface
+lazy from node.config.trusted_network import trusts_network
 
 ROUTES = Path("/proc/net/route")
 IPV6_ROUTES = Path("/proc/net/ipv6_route")
@@ -21,20 +20,11 @@ _FLAGS = {"pointopoint": "point-to-point"}
 
 def this_host() -> Host:
     """Return this host's name, interfaces and working directory."""
-    from node.config.consul.host import Host
-    from node.config.trusted_network import trusts_network
-
     return Host(socket.gethostname() or "localhost", interfaces(), str(Path.cwd()), trusts_network(), os.path.exists)
 
 
 def interfaces() -> list[Interface]:
     """Return the network interfaces in the kernel's order."""
-    import ipaddress
-
-    import psutil
-
-    from node.config.consul.host import Interface
-
     default_interface = _default_interface()
     stats = psutil.net_if_stats()
     addresses_by_name = psutil.net_if_addrs()

@@ -1,7 +1,5 @@
 """Consul's ``tls_min_version``, cipher suites and curves, for the two listeners that accept TLS 1.2. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.config.consul.parsed_config import ParsedConfig

@@ -3,8 +3,6 @@
 Consul's reference, "Agent configuration", defines the keys. `node.config.consul.keys` lists how each is handled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parses health check targets: URLs and ``host:port`` addresses. Pure."""
 
-from __future__ import annotations
-
 import re
 import socket
 from typing import NamedTuple

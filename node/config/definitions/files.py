@@ -1,7 +1,5 @@
 """Service and check definitions in configuration files. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

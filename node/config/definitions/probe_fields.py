@@ -1,7 +1,5 @@
 """The fields that a health check has both on an agent and on an external node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.model.values.clean import Name

@@ -1,7 +1,5 @@
 """The ``Proxy`` part of a service definition: the catalog's fields, and those that only the agent uses."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, caller_address_problem

@@ -1,7 +1,5 @@
 """Consul's definitions of services and checks, as registered with an agent, and their catalog rows."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Finds the places where files and configuration entries may name a Kubernetes service account. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Pure, except that durations are relative to the current time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Any

@@ -15,8 +15,6 @@ Most clients spell every key as Consul does. A fast path detects such input and 
 folding.
 """
 
-from __future__ import annotations
-
 import json
 import types
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Rewrites the durations of a configuration entry, each of which is stored as a string or as nanoseconds. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

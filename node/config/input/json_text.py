@@ -4,8 +4,6 @@ A key with two different values in one object is an error, since one of them wou
 wins, as with the ``-meta`` flag.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

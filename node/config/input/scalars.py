@@ -1,7 +1,5 @@
 """Parses the values that flags and Kubernetes annotations have in common."""
 
-from __future__ import annotations
-
 
 def whole_number(text: str) -> int:
     """Parse a non-negative integer. Raises :class:`ValueError`."""

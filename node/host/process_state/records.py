@@ -5,8 +5,6 @@ error means that the run was killed. A clean exit deletes the records, and those
 A process that cannot write its record runs without one.
 """
 
-from __future__ import annotations
-
 import fcntl
 import grp
 import json

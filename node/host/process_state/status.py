@@ -1,7 +1,5 @@
 """What an agent reports about a process on its host."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 AGENT = "lictor-agent"

@@ -1,7 +1,5 @@
 """Derives the status of a host's processes from their records and their units."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

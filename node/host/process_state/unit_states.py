@@ -1,7 +1,5 @@
 """What systemd knows about the package's units."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 The archive format is that of `raftstate.storage.archive`. Record types and fields follow Consul's `agent/structs`.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import hashlib

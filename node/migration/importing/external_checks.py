@@ -1,7 +1,5 @@
 """Names the checks of external nodes that Consul only stores, but Lictor's agents run. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from node.api.desired_state.rows import Row

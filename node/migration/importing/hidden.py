@@ -1,7 +1,5 @@
 """Detects what ACLs hide from an import, by asking about single names. Consul before 1.11 filters lists silently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Runs the passes of an import: reads both clusters, and writes the changes that are safe."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 

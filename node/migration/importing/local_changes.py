@@ -3,10 +3,8 @@
 An import may write an object only if the history shows that nobody else has. If it cannot tell, the object is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote
 
 from node.api.client.client import ApiClient
@@ -16,9 +14,7 @@ from node.api.desired_state.rows import INTENTION, KEY, Row
 from node.backend.protocol import history_rpcs as h
 from node.migration.importing.rows import HIDDEN, METHOD, NODE, QUERY, RULE, TOKEN, RowKey, Skipped, key_of
 from raftstate.state.global_objects import LOCAL_KINDS
-
-if TYPE_CHECKING:
-    from node.api.client.results import HistoryListing
+lazy from node.api.client.results import HistoryListing
 
 OBJECTS_PER_READ = 64
 URL_CHARS_MAX = 4000

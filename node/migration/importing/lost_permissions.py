@@ -1,7 +1,5 @@
 """Finds the permissions that a token has in the old cluster, but not after an import. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, NamedTuple

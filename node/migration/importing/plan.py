@@ -1,7 +1,5 @@
 """Compares the content of two clusters, and decides what an import changes. No I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace

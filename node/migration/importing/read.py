@@ -1,7 +1,5 @@
 """Reads the data of a Consul or Lictor cluster, through Consul's HTTP API or from a snapshot file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

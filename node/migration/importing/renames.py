@@ -4,8 +4,6 @@ An import compares rows by name, but tokens and roles link to IDs. Renames are t
 new policy that reuses a name would give its rules to everything that links to the renamed one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Rows from Consul and from Lictor are normalized in the same way, so that they can be compared.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

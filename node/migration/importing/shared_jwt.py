@@ -1,7 +1,5 @@
 """The JWT requirement that all sources of a service share, and that its ``service-intentions`` entry can store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

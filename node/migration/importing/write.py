@@ -1,12 +1,10 @@
 """Writes the changes of an import: in transactions if the API supports them, otherwise one by one."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -30,11 +28,8 @@ from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.migration import IMPORTED_ID_HEADER
 from raftstate.model.values.name_case import name_key
 from raftstate.model.values.operations import IMPORT_PREFIX
-
-if TYPE_CHECKING:
-    from node.api.client.subjects.acl import AclObjects
-    from node.api.client.subjects.queries import Queries
-
+lazy from node.api.client.subjects.acl import AclObjects
+lazy from node.api.client.subjects.queries import Queries
 
 _SINGLE_KINDS = (NODE, TOKEN, QUERY, METHOD, RULE)
 """The kinds that are written one by one."""

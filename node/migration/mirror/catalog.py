@@ -1,7 +1,5 @@
 """Copies each side's hosts into the other side's catalog. Lictor owns its agents' nodes, and Consul all others."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.api.client.client import ApiClient

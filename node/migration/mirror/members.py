@@ -4,8 +4,6 @@ Consul's leader deregisters the node of a departed member every minute, which wo
 copy. A server can miss the gossip about a removal, and any server can become the leader. So each is asked itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 

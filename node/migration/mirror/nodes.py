@@ -1,7 +1,5 @@
 """Converts nodes between the two catalogs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any

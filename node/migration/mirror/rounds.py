@@ -1,7 +1,5 @@
 """Runs the two parts of the mirror until the migration ends, and reports their state to Lictor's leader."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Copies Consul's settings to Lictor: ACLs, intentions, configuration entries, prepared queries and CA roots."""
 
-from __future__ import annotations
-
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.api.client.subjects.intentions import INTENTIONS_PATH

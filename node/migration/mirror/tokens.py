@@ -1,10 +1,7 @@
 """Copies Consul's tokens with their secrets, including those of logins."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -18,10 +15,7 @@ from node.migration.importing.rows import HIDDEN
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.migration import TOKEN_VERSION
 from raftstate.state.commands import MirrorToken
-
-if TYPE_CHECKING:
-    from node.api.client.results import PolicyRow, RoleRow, TokenRow
-
+lazy from node.api.client.results import PolicyRow, RoleRow, TokenRow
 
 _LEGACY = "it is a legacy token: convert it with consul acl token update -upgrade-legacy"
 Ids = Mapping[str, str]

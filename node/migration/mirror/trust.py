@@ -1,9 +1,6 @@
 """Makes each side's proxies trust the other's, without changing Consul's CA."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -18,10 +15,7 @@ from node.migration.snapshot import take_snapshot
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.values.times import format_time
 from raftstate.state.commands import MirrorRoots
-
-if TYPE_CHECKING:
-    from node.api.client.results import RootRow
-
+lazy from node.api.client.results import RootRow
 
 SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 

@@ -1,7 +1,5 @@
 """Delays traffic to local ports while their programs are replaced: a client retransmits what is dropped."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

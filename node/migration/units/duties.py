@@ -1,7 +1,5 @@
 """Decides what a Consul server's host must do in each state of the migration. Pure."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from node.backend.protocol.migration_rpcs import MigrationStatus

@@ -3,8 +3,6 @@
 The cluster tells it only when to act. What it stops and starts was decided on this host.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Protocol
 

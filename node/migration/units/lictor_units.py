@@ -3,8 +3,6 @@
 Every function can be repeated, and raises UserFacingError or NodeError.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -3,8 +3,6 @@
 Only root can write it, because it names units that root's commands stop and start.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

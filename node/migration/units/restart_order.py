@@ -6,8 +6,6 @@ restart is passed over. But no server restarts while the others lack a quorum wi
 A server announces its restart, so that the leader does not take it for a failure and end its sessions.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The management token that Lictor's servers share until each has its own. It is valid on both sides."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from node.api.client.client import ApiClient

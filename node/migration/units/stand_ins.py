@@ -4,8 +4,6 @@ Disabling the unit would not do. Units such as Vault's want or require it, so th
 with it. A stand-in keeps their order at boot, and passes on ``systemctl reload``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The client for the Consul agent configured in ``consul_fallback``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

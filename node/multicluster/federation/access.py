@@ -1,7 +1,5 @@
 """Authorizes calls from other datacenters. They have no node identity, so only their ACL token is checked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

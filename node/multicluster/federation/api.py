@@ -1,7 +1,5 @@
 """Federation status queries, available on any node. `Backend.at` reads and writes in another datacenter."""
 
-from __future__ import annotations
-
 from node.backend.interface import Reads
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetFederation, LinkStatus

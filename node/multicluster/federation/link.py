@@ -1,7 +1,5 @@
 """The outgoing side of one link: an mTLS connection to each server of the other datacenter, checked by pings."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ The leader also sends its view of the federation over each link. That spreads ne
 addresses and node CAs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -4,8 +4,6 @@ A datacenter is the only source of its own description. Others only announce tha
 rejoined; `Link.generation` orders those events. They also pass on its server addresses to those that cannot reach it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace

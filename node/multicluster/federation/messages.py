@@ -1,7 +1,5 @@
 """The RPC methods of links, and the bodies of their requests and responses."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -4,8 +4,6 @@ While they were apart, each side may have removed datacenters that the other sti
 Neither side's history outranks the other's, so such a join is rejected until the operator has decided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The reverse connections of a datacenter behind NAT: its servers open them, and the other side sends the calls."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

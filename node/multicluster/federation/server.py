@@ -1,7 +1,5 @@
 """A server's entry point to federation. Until the cluster has a link, it runs no task and loads no other module."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing
@@ -19,13 +17,13 @@ from node.multicluster.links.local_cluster import LocalCluster, PrimaryRole
 from node.tasks import Tasks
 from raftstate.model.values.clusters import peer_of
 from raftstate.state.links import LINKS
+lazy from node.multicluster.federation.links import Links
+lazy from node.multicluster.federation.wan_join import WanJoin
+lazy from node.multicluster.links.relay import Relay
+lazy from node.multicluster.links.watches import RemoteConnection
 
 if TYPE_CHECKING:
-    from node.multicluster.federation.links import Links
-    from node.multicluster.federation.wan_join import WanJoin
     from node.multicluster.links.backend import RemoteBackends
-    from node.multicluster.links.relay import Relay
-    from node.multicluster.links.watches import RemoteConnection
 
 PeerRoute = Callable[[str], Awaitable["RemoteConnection"]]
 """Returns the connection for reading from ``peer:NAME``. Raises NoPath."""
@@ -105,8 +103,6 @@ class Federation:
     @property
     def _links(self) -> Links:
         if self._started_links is None:
-            from node.multicluster.federation.links import Links
-
             self._started_links = Links(self.local, self._link_methods)
         return self._started_links
 
@@ -123,14 +119,10 @@ class Federation:
 
     @cached_property
     def _relay(self) -> Relay:
-        from node.multicluster.links.relay import Relay
-
         return Relay(self._route, self.backends)
 
     @cached_property
     def _joins(self) -> WanJoin:
-        from node.multicluster.federation.wan_join import WanJoin
-
         return WanJoin(self.local, self._links, self._role)
 
     async def _hello(self, call: Call) -> bytes:

@@ -1,7 +1,5 @@
 """Serves the calls that arrive over a link. They always run in this datacenter, and are never relayed again."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial

@@ -5,8 +5,6 @@ created by an operator, or derived from the key that both datacenters share. Cli
 servers that verify certificates also demand the other side's, whichever of them has begun the join.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -4,14 +4,12 @@ Every call is wrapped in a `RemoteRequest`. A server sends it over its link, and
 server, which relays it. It carries the current `caller_token`, which the other datacenter checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -63,9 +61,7 @@ from node.multicluster.links.watches import RemoteConnection, Vouch, Watches, vo
 from node.tasks import Tasks
 from raftstate.model.rows.peering import peer_name_problem
 from raftstate.model.values.clusters import cluster_of, is_link_name, peer_of
-
-if TYPE_CHECKING:
-    from raftstate.state.commands import Command
+lazy from raftstate.state.commands import Command
 
 TRANSIT_S = 2.0
 """Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""

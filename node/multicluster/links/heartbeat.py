@@ -1,7 +1,5 @@
 """The heartbeats on one connection to a server of another cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

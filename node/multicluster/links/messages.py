@@ -1,7 +1,5 @@
 """The requests and responses of calls to another cluster."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Annotated
 

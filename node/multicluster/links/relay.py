@@ -1,7 +1,5 @@
 """Relays the remote calls of client agents over this server's links. Their watches share this server's streams."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """Follows this datacenter's copies of the tokens with which another datacenter is watched."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

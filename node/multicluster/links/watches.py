@@ -10,8 +10,6 @@ a recovery or a rollback of its disks starts another one, and not all of these c
 than the stored one is therefore never just dropped: the cluster's leader is asked, and its result always counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager, nullcontext

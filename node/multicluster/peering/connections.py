@@ -3,8 +3,6 @@
 The SNI always names the peer's servers. A mesh gateway routes by it, and a server ignores it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

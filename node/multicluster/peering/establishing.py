@@ -3,8 +3,6 @@
 The dialing side verifies the other side's servers with the CAs in the token, and only then sends the secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

@@ -1,7 +1,5 @@
 """Serves a peer's reads. They run against what is exported to that peer, whatever the request says."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Any
 

@@ -7,8 +7,6 @@ A peer's errors are truncated, stripped of control characters and reported as ``
 pass for local ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import aclosing
 from typing import Any, cast

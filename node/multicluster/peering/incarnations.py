@@ -11,8 +11,6 @@ deletion are ignored.
 All clusters below feature level 3 count as one incarnation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

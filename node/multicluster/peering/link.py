@@ -4,8 +4,6 @@ The side that used the token opens them all, in pairs: on one connection it send
 *reverse* connection, it serves them. Only the side that generated the token has to be reachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

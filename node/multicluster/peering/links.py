@@ -4,8 +4,6 @@ A peer may reach only some of this cluster's servers, for example through a load
 connection of its own sends its reads through one that has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable

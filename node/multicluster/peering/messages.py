@@ -1,7 +1,5 @@
 """The RPC methods between peers, and the bodies of their requests and responses."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """This cluster as its peers see it, and its stored peerings."""
 
-from __future__ import annotations
-
 import random
 import ssl
 from collections.abc import Callable

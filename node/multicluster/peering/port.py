@@ -7,8 +7,6 @@ A server publishes the port in the metadata of its ``consul`` service once it is
 advertise it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

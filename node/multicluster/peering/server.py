@@ -1,11 +1,8 @@
 """A server's entry point to peering. Until the cluster has a peering, it runs no task and loads no other module."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from node.backend.protocol.peering_rpcs import (
     Establish,
@@ -23,11 +20,9 @@ from node.multicluster.links.local_cluster import LocalCluster
 from node.multicluster.peering.own_cluster import OwnCluster
 from node.multicluster.peering.port import PeeringPort
 from raftstate.state.peerings import PEERINGS
-
-if TYPE_CHECKING:
-    from node.multicluster.peering.establishing import Establishing
-    from node.multicluster.peering.importing import Imports
-    from node.multicluster.peering.links import OtherServers, PeerLinks
+lazy from node.multicluster.peering.establishing import Establishing
+lazy from node.multicluster.peering.importing import Imports
+lazy from node.multicluster.peering.links import OtherServers, PeerLinks
 
 
 class PeeringService:
@@ -66,16 +61,12 @@ class PeeringService:
     def sync(self) -> None:
         """Follow a change of the peerings, or of this server's certificate."""
         if self._is_running and self._links is None and (self._own.rows() or self._own.tombstones()):
-            from node.multicluster.peering.links import PeerLinks
-
             self._links = PeerLinks(self._own, self._other_servers)
         if self._links is not None:
             self._links.sync()
 
     @cached_property
     def _establishing(self) -> Establishing:
-        from node.multicluster.peering.establishing import Establishing
-
         return Establishing(self._own)
 
     async def _accept(self, call: Call) -> bytes:

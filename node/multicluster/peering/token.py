@@ -4,8 +4,6 @@ A token names the servers to dial and the CAs that verify them, and holds a secr
 generated it stores only the secret's hash.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

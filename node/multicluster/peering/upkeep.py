@@ -4,8 +4,6 @@ deletion.
 These are the only writes that a peer can cause. Those that can repeat are limited in rate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The datacenters first compare one digest for each bucket of keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Reads a consistent set of global objects from the primary, in as many pages as that takes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

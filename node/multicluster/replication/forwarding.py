@@ -1,7 +1,5 @@
 """Forwards a secondary's writes of global objects to the primary, and waits until they have replicated back."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.backend.acl.host_tokens import is_server_token

@@ -4,8 +4,6 @@ A replicated object has different indexes in each datacenter. So a secondary tur
 N" into a fingerprint of the content that it has at N, and the primary turns that into its own index of that content.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The federation's links, in the form that replication uses."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from node.backend.rpc.client import ClientConnection

@@ -1,7 +1,5 @@
 """Access to the local datacenter, shared by a server's replication components."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -1,8 +1,6 @@
 """The calls that servers of different datacenters make for replication. They carry secrets in plain text, so only
 linked servers may make them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.backend.protocol.callers import Caller

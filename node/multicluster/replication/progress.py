@@ -1,7 +1,5 @@
 """The progress of a secondary's replication, from which its status is derived."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ In a handover, a primary that is merely slow is waited for, so no write is lost.
 does without a handover, because an outdated copy brings back deleted tokens and intentions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

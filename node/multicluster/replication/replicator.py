@@ -1,7 +1,5 @@
 """The secondary's side of replication: its leader keeps the global objects equal to the primary's."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

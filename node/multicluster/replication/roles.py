@@ -1,7 +1,5 @@
 """Which datacenter is the primary, and how a datacenter's replication state changes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Each datacenter has its own cluster key, so the sender decrypts secrets and the receiver re-encrypts them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Protocol

@@ -3,14 +3,11 @@
 The parts that call or serve other datacenters are loaded on first use, because most clusters do not replicate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging
 from collections.abc import Awaitable, Callable
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from node.backend.acl.tokens import TokenResolver
 from node.backend.protocol import replication_rpcs as rpcs
@@ -32,12 +29,10 @@ from raftstate.state.commands import Command
 from raftstate.state.replication import STATE
 from raftstate.state.replication_tables import DiscardedChanges, is_secondary
 from raftstate.state.store import Store
-
-if TYPE_CHECKING:
-    from node.multicluster.replication.forwarding import WriteForwarder
-    from node.multicluster.replication.promotion import Promotions
-    from node.multicluster.replication.replicator import Replicator
-    from node.multicluster.replication.source import Source
+lazy from node.multicluster.replication.forwarding import WriteForwarder
+lazy from node.multicluster.replication.promotion import Promotions
+lazy from node.multicluster.replication.replicator import Replicator
+lazy from node.multicluster.replication.source import Source
 
 log = logging.getLogger("lictor.replication")
 
@@ -88,25 +83,17 @@ class Replication:
 
     @cached_property
     def _source(self) -> Source:
-        from node.multicluster.replication.source import Source
-
         return Source(self.local, self._sealing, self._tokens, self._check_write)
 
     @cached_property
     def _promotions(self) -> Promotions:
-        from node.multicluster.replication.promotion import Promotions
-
         return Promotions(self.local, self._links, self._source.require_trusted, self.status, self._tasks)
 
     @cached_property
     def _forwarder(self) -> WriteForwarder:
-        from node.multicluster.replication.forwarding import WriteForwarder
-
         return WriteForwarder(self.local, self._links, self._sealing)
 
     def _new_replicator(self, replace: bool) -> Replicator:
-        from node.multicluster.replication.replicator import Replicator
-
         return Replicator(
             self.local,
             self._links,

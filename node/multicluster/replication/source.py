@@ -1,7 +1,5 @@
 """The primary's side of replication: serves global objects, and applies the writes that secondaries forward."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 The origin is ``unknown`` for the writes in the first second of a new cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Every file begins with a ``start`` record, so that its first lines cannot be rem
 is saved with the Raft log, does the same for its last lines.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Generator, Iterator

@@ -1,7 +1,5 @@
 """Reads the audit log of all servers, on any one of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Records what happens on a server outside the Raft log: refusals, logins, secret reads, snapshots and operations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress

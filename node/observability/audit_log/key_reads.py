@@ -1,7 +1,5 @@
 """Reports to a server who has received the private key of a leaf certificate, which only this agent sees."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """The names of objects in the audit log: ``KIND/NAME``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.protocol.audit_log_rpcs import bounded

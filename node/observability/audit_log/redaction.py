@@ -6,8 +6,6 @@ keyed hash, which shows only that the value has changed. So a new field is hidde
 Servers compare their records byte by byte, so a new way to render stored data must wait for a feature level.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cache

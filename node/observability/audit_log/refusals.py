@@ -1,7 +1,5 @@
 """Limits how many denied requests are recorded for one source, and takes a node's to a server."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -4,8 +4,6 @@
 denied, failed and unchanged writes of that entry.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator, Iterable
 from contextlib import closing

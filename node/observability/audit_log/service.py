@@ -1,7 +1,5 @@
 """One server's audit log: observes its state machine, and reads its own files."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Finds token secrets where IDs belong. Both are UUIDs, so people mix them up."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

@@ -4,8 +4,6 @@ A chain reveals a careless edit. Anyone who can write the files can also recompu
 reveal. They first compare one digest for each *bucket* of indexes, and then the writes in the buckets that differ.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Writes the records of a chain in a thread. What does not fit into the queue, or fails, becomes a gap."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

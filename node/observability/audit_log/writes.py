@@ -1,7 +1,5 @@
 """Makes the record of an applied command. Pure: every server gets the same bytes, which `verify` relies on."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta

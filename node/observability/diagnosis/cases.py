@@ -1,7 +1,5 @@
 """The situations for which a code can have a special remedy."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The evidence about federated datacenters and peers, and their rows in ``/v1/mesh/status``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

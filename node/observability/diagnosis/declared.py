@@ -3,14 +3,13 @@
 Entries are stored as JSON. Only this module and `node.observability.diagnosis.routing` read their fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
+lazy from cryptography import x509
 
 from node.observability.traffic.snapshot import ProxyState, Traffic
 from raftstate.entries.affected import Entries
@@ -31,6 +30,7 @@ from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, KIND_MESH_GATEW
 from raftstate.model.values import pem
 from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.listener_name import is_listener
+lazy from proxy.identity.ingress_tls import names_of
 
 # The kinds of objects that are not configuration entries.
 SERVICE = "service"
@@ -335,11 +335,6 @@ def without_local_datacenter(entries: Entries, datacenter: str) -> Entries:
 
 @lru_cache(maxsize=4096)
 def _parse_certificate(text: str) -> CertificateFile:
-    # Imported late: client agents do not otherwise need `cryptography`.
-    from cryptography import x509
-
-    from proxy.identity.ingress_tls import names_of
-
     try:
         leaf = x509.load_pem_x509_certificates(pem.normalized(text.encode()))[0]
         return CertificateFile("", tuple(sorted(names_of(leaf))), leaf.not_valid_after_utc.timestamp())

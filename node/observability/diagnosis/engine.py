@@ -1,7 +1,5 @@
 """Runs the rules, traces each finding to its root cause, and lists the root causes, worst first. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """``Events`` of the mesh status: the current findings, and the past ones that the history shows. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Everything that a diagnosis of the mesh is based on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

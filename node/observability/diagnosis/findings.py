@@ -1,7 +1,5 @@
 """Findings, the codes that define them, and their form in the API. The CLI imports this module too."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Leaves finished jobs out of a diagnosis. Their sidecars stay registered as critical, but nothing is wrong. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

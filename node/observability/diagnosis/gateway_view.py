@@ -1,7 +1,5 @@
 """A gateway as the web UI shows it: listeners, routes, services and certificates, each with its state. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

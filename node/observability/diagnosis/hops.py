@@ -1,7 +1,5 @@
 """Where failing calls end: at which port, and at which hop between the caller and the application. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.observability.diagnosis.evidence import Evidence

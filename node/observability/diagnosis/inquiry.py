@@ -1,7 +1,5 @@
 """The three questions that ``lictor why`` answers: about two services, a URL, and the ingress routes to a service."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property

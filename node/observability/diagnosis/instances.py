@@ -1,7 +1,5 @@
 """The status of an instance, from the catalog rows and health checks of its application and its sidecar."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 

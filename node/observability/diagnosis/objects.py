@@ -1,7 +1,5 @@
 """The state of each declared object, from the findings about it and about what it depends on. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any

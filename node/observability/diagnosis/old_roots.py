@@ -1,7 +1,5 @@
 """Says what delays the end of the trust in old mesh roots, for ``status`` and for ``ca rotate``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The evidence about one path: the instances, routing, intentions and probes between two services."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from node.backend.protocol.enforcement_rpcs import ProxyProblem

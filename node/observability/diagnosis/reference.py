@@ -1,7 +1,5 @@
 """Generates the reference of codes and the Prometheus alerts from the catalog, for ``python -m cli.reference``."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

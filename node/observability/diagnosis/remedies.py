@@ -1,7 +1,5 @@
 """Chooses among the special remedies of calls that fail. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.observability.diagnosis.cases import Case, Remedy

@@ -1,7 +1,5 @@
 """Revocations that do not reach a linked cluster. Both ``status`` and a new revocation report them."""
 
-from __future__ import annotations
-
 from node.backend.interface import ReadMode, Reads
 from node.errors import Refused, Unsupported
 from node.observability.diagnosis.catalog import cluster as codes

@@ -1,7 +1,5 @@
 """Where the entries send a service's calls, and which entry or setting may be behind a failure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any

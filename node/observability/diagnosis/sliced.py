@@ -1,7 +1,5 @@
 """Runs the engine without holding the event loop."""
 
-from __future__ import annotations
-
 from node.backend.fairness.scheduler import pause
 from node.observability.diagnosis.engine import Diagnosis
 from node.observability.diagnosis.evidence import Evidence

@@ -1,7 +1,5 @@
 """Lets a caller pause within a long computation, which itself stays pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 

@@ -1,7 +1,5 @@
 """The answer of ``lictor why``: the first finding on a path, traced to its root cause. Pure."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Only what the manifest lists exists. After a crash, the Raft log or another server supplies the rest again.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from bisect import bisect_left, bisect_right

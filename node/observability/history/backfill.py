@@ -1,7 +1,5 @@
 """Fills a server's gaps with the records of another, so that the history outlives each server."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any

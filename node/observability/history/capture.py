@@ -1,7 +1,5 @@
 """Turns the rows that a command has changed into records. Pure: all servers get the same records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Any

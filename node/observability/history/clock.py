@@ -3,8 +3,6 @@
 Files expire a day at a time, so it accepts jumps of up to a day.
 """
 
-from __future__ import annotations
-
 from node.host.steady_clock import SAVED_STEP_S, SteadyClock
 from node.observability.history.archive import DAY_S, Manifest
 

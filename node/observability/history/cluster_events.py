@@ -1,7 +1,5 @@
 """The events in the cluster's timeline: elections, lost quorums, revocations, new roots and user events. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

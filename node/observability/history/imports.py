@@ -3,8 +3,6 @@
 The marker is an internal key. So backups have it, and it outlasts the history. It needs no feature level.
 """
 
-from __future__ import annotations
-
 import time
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ One catalog registration can write a node, an instance and checks. The history k
 an instance that was removed.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from node.backend.protocol import history_rpcs as h

@@ -1,7 +1,5 @@
 """Lists the history for one token. Nothing in a listing depends on the changes that the token may not read."""
 
-from __future__ import annotations
-
 import math
 import time
 

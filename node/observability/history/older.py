@@ -1,7 +1,5 @@
 """Reads the records that releases up to 0.13.0 have stored, with some kinds of change in later fields. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from node.backend.protocol.history_rpcs import WriteRecord

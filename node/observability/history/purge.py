@@ -1,7 +1,5 @@
 """A purge is a write of an internal key, so that it reaches every server through Raft, even one that is down."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

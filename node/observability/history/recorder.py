@@ -1,7 +1,5 @@
 """Observes a server's state machine, and feeds its archive in a thread. A write never waits for the history."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """The second half of a plan: compares each object with the current state, and decides whether it can be reverted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rows in recorded changes: their types, which object they belong to, and whether two are the same. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Reads the records of all streams in one order, without holding up the event loop."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Sequence

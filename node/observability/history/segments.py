@@ -1,7 +1,5 @@
 """The history's files. A segment is a sequence of frames: a length, a nonce, and records encrypted with AES-GCM."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which changes a request asks for, and which of them its token may read. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.backend.acl.commands import config_permission

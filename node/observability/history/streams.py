@@ -4,8 +4,6 @@ Half of the history's size is for `TREES`. In the other half, the largest stream
 that takes less than a thirteenth of that half loses nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from zlib import crc32

@@ -4,8 +4,6 @@ A plan *reverts* some writes: those of one command, or all after a point. Each s
 before the first of them. Any other write that has changed it afterwards is a conflict, unless it was itself undone.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """The events in a service's timeline, each from a row before and after a write. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Makes plans, a page at a time, so that a large tree is never in memory as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds a write in the history, or explains why it is missing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from node.backend.protocol.history_rpcs import Coverage, PlanUndo, WriteRecord

@@ -1,7 +1,5 @@
 """Reads the nodes that run an agent, and what `Verdict` needs to judge them. It works without a leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The leader fails a node whose heartbeats have stopped, and stores that in its ``
 a leader, those checks prove nothing. A node then knows only itself, and what it finds when it probes the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ Routes that differ only in hosts, or in the values of headers and parameters, sh
 last report are lost when it stops or loses its agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 

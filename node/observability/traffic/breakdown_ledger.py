@@ -1,7 +1,5 @@
 """An agent's record of its proxies' calls by subset, instance and route. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple

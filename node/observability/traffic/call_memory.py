@@ -4,8 +4,6 @@ Agents report totals, and times merge by their maximum. So adding the same calls
 and servers can exchange their records in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from itertools import takewhile
 

@@ -5,8 +5,6 @@ The callers' own counts of HTTP requests are used instead. Rejections and audite
 destination.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import msgspec

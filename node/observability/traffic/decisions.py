@@ -4,8 +4,6 @@ Calls are recorded by service. So every registered instance of the caller is pai
 port of the destination, and each combination is decided by the sidecars' own policy code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 A *row* is an item of ``Egress`` in ``/v1/mesh/traffic`` or ``/v1/mesh/seen``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from ipaddress import ip_address

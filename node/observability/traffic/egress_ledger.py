@@ -1,7 +1,5 @@
 """An agent's record of the connections with which its sidecars' apps leave the mesh. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Decides whether changed configuration entries may make intentions deny an observed call. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, cached_property, partial
 from typing import Any, NamedTuple

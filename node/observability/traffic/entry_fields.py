@@ -4,8 +4,6 @@ A field is harmless, in both directions or in one, or another part of the predic
 including an unknown key of an untyped map, makes the calls in its scope ``depends``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Gives each kind of entry its scope: the calls that a changed field may break. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.observability.traffic.decisions import Entries

@@ -1,7 +1,5 @@
 """A finding is a reason why changed entries may break some calls, whatever the intentions say. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

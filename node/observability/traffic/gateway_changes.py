@@ -4,8 +4,6 @@ As in `rerouting`, each request is traced back through the old routes, and forwa
 listener are not recorded, so all are tried.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property

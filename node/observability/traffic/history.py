@@ -4,8 +4,6 @@ Each server records the agents that report to it, in memory. A service's history
 history of an ingress gateway counts the requests at its listeners.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Derives the smallest set of intentions that allows the observed calls. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from functools import lru_cache
 from typing import Any

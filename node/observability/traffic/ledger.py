@@ -7,8 +7,6 @@ A sidecar's counters cover its whole life. After a gap in its reports, such as t
 a *backlog*: it adds to the totals, but not to any figure that describes the present.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Finds the recorded paths that a learned intention allows only with the values seen so far. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Merges the reports of all agents into the mesh traffic that the API returns. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 

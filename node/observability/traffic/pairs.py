@@ -3,8 +3,6 @@
 The reported rates cover the last ten seconds, so they stay above zero for a while after the last failed call.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from node.observability.traffic import text_facts

@@ -4,8 +4,6 @@ Trying sample paths cannot show that an expression matches every ID, or none. So
 and whole character classes are compared as automata. Of any other, only the beginning is used.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from functools import lru_cache

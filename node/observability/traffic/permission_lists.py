@@ -1,7 +1,5 @@
 """Takes the permissions of a learned intention apart, and joins them. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """The permissive services in the mesh's traffic, and who still calls them in plaintext. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A proposed change of intentions and configuration entries, and the services whose calls it can affect. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any

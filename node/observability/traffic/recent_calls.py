@@ -3,8 +3,6 @@
 A *pair* is an item of ``Pairs`` in ``/v1/mesh/seen``. ``since`` is a Unix time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests the reports of other nodes that the diagnosis reads."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.backend.interface import Reads

@@ -4,8 +4,6 @@ Only a part of each request is known: its method and path, a pattern of paths, o
 reduced to the conditions that this knowledge leaves open. The two remainders are then compared by their structure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache

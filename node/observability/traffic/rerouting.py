@@ -4,8 +4,6 @@ Requests are recorded where they arrive. So each is traced back through the old 
 An empty method or path is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 ``/runners/{id}`` also matches ``/runners/token``. So an unused route is denied before a used one that would admit it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 `rerouting` and `gateway_changes` decide whether the intentions allow the requests there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import product

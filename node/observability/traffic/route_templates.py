@@ -1,7 +1,5 @@
 """An API's routes, such as ``/repos/{owner}/{repo}/raw/{path...}``, and the route of each recorded request. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable
 from functools import cache

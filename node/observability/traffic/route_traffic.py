@@ -1,7 +1,5 @@
 """Request rates and latencies of a gateway's routes, computed from its counters. Pure: the time is passed in."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 

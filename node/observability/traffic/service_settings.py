@@ -1,7 +1,5 @@
 """Compares the settings that apply to the calls of a service, including those that it inherits. Pure."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

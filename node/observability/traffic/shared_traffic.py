@@ -1,7 +1,5 @@
 """Combines the observed calls of datacenters that share their intentions. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

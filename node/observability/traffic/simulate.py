@@ -4,8 +4,6 @@ A prediction is exact, or it is ``depends``, with the reason and a remedy. Only 
 that effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple

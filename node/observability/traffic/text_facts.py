@@ -5,8 +5,6 @@ are a health check's output, and an error that reaches the caller's proxy as tex
 and a terminating gateway's for an external service.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the callers whose calls are missing from a service's breakdown. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from node.backend.protocol.reports import AgentTraffic, SidecarState

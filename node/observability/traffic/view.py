@@ -1,7 +1,5 @@
 """A node's view of mesh traffic: fetched once for all readers, with an index for blocking queries."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Such a call needs the intentions of both services. But it is counted only for th
 the effect is never known for certain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The agent of a Kubernetes node: it joins with a stored token, serves a Unix socket, and watches the node's pods."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path

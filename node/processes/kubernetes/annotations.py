@@ -3,8 +3,6 @@
 Source: consul-k8s's "Annotations and Labels".
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

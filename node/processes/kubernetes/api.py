@@ -3,8 +3,6 @@
 Source: "Kubernetes API Concepts". A watch reports errors as events inside a 200 response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,11 +1,9 @@
 """Logs a pod in with its service account, and registers it with its node's agent. The agent removes both later."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -24,10 +22,7 @@ from raftstate.model.values.pods import (
     auth_method_of,
 )
 from raftstate.user_errors import UserFacingError
-
-if TYPE_CHECKING:
-    from node.api.client.results import TokenRow
-
+lazy from node.api.client.results import TokenRow
 
 _LOGIN_FILE = Path(STATE_DIR, "login.json")
 """Outlives the container, so that a restart does not create another token."""

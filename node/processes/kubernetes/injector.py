@@ -1,7 +1,5 @@
 """The admission webhook. Its replicas share a self-signed certificate through a Secret."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

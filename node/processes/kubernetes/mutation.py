@@ -1,7 +1,5 @@
 """Adds the sidecar to a pod, as a JSON patch. Pure."""
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The fields of Kubernetes objects that Lictor reads. Source: the Kubernetes API reference."""
 
-from __future__ import annotations
-
 from msgspec import Struct, field
 
 Key = tuple[str, str]

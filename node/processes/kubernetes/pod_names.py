@@ -1,7 +1,5 @@
 """Finds the pods at the addresses of rejected callers. Such a pod may be on any node, and is not in the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

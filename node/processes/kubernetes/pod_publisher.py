@@ -1,7 +1,5 @@
 """Publishes the labels and ports of one node's registered pods, against which the servers match Services."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

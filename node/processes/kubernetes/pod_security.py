@@ -3,8 +3,6 @@
 Source: Kubernetes' "Pod Security Standards". ``baseline`` forbids added capabilities and ``hostPath`` volumes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 ENFORCE_LABEL = "pod-security.kubernetes.io/enforce"

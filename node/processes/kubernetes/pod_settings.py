@@ -3,8 +3,6 @@
 Containers of one release may get the settings of another, so fields are only added, with defaults.
 """
 
-from __future__ import annotations
-
 import os
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Describes the state of a pod. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 A pod registers itself. Its readiness becomes a check, and its instance and its ACL tokens end with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

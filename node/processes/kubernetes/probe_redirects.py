@@ -1,7 +1,5 @@
 """Points a pod's network probes and life cycle hooks at the sidecar, which runs them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 

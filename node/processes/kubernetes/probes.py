@@ -1,7 +1,5 @@
 """Serves the kubelet's probes. The port has no authentication, so it runs only what the pod has declared."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress

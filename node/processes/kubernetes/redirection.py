@@ -1,7 +1,5 @@
 """The init container of an injected pod: it redirects the pod's traffic to the sidecar."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_network
 
 from node.processes.kubernetes.pod_settings import DNS_PORT, INBOUND_PORT, PROBE_PORT, SIDECAR_UID, PodSettings

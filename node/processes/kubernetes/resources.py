@@ -1,7 +1,5 @@
 """The requests and limits of the injected containers. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The sidecar of an injected pod. Login, registration, the proxy and the probes share one process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Connects the configuration stream's client to the agent that the flags name, and to the health check runner."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from functools import cache, partial
@@ -23,6 +21,11 @@ from raftstate import lookups
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import CRITICAL
 from raftstate.model.values.address import LOOPBACK
+lazy from node.agent.checks.connections import SOCKET_FACTORY
+lazy from node.agent.checks.probes import probe_for
+lazy from node.agent.checks.resolving import all_addresses
+lazy from node.agent.checks.runner import run_probe
+lazy from node.config.definitions.services_and_checks import CheckDefinition
 
 
 def agent_endpoint(api: ApiClient) -> AgentEndpoint:
@@ -64,12 +67,6 @@ async def open_stream(stream: UpdateStream, api: ApiClient, wait_s: float) -> No
 
 async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | None) -> ProbeResult:
     """Run a check once against the app's address, whatever its host. The result's ``cause`` is the status."""
-    # Few sidecars need these modules; see `node.agent.streams.exposed_checks`.
-    from node.agent.checks.connections import SOCKET_FACTORY
-    from node.agent.checks.probes import probe_for
-    from node.agent.checks.resolving import all_addresses
-    from node.agent.checks.runner import run_probe
-    from node.config.definitions.services_and_checks import CheckDefinition
 
     async def resolve(host: str) -> list[str]:
         if namespace is None:

@@ -7,8 +7,6 @@ A wrapped command also gets a critical check when it fails, unless a check of it
 separate, so that it replaces none of the user's checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

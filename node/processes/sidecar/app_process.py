@@ -1,13 +1,9 @@
 """Detects the exit of an app that its sidecar did not start."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    import psutil
+lazy import psutil
 
 POLL_S = 0.1
 STILL_RUNNING_AFTER_S = 1.0
@@ -16,8 +12,6 @@ STILL_RUNNING_AFTER_S = 1.0
 
 def processes_listening(port: int) -> list[psutil.Process]:
     """Return the processes that listen on a TCP port. Processes of other containers or users are not visible."""
-    import psutil  # slow to import
-
     listening = [
         connection for connection in psutil.net_connections("tcp") if connection.status == psutil.CONN_LISTEN
     ]
@@ -58,8 +52,6 @@ async def wait_for_exit(processes: Collection[psutil.Process]) -> None:
 
 
 def _is_running(process: psutil.Process) -> bool:
-    import psutil
-
     try:
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

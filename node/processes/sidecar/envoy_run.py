@@ -1,7 +1,5 @@
 """Runs Envoy in the foreground: bootstrap, signals, draining and deregistration."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import ctypes

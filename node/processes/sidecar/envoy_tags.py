@@ -16,8 +16,6 @@ Otherwise only the service is tagged. Envoy's main thread tries each pattern on 
 even a pattern that never matches slows down the loading of upstreams.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,13 +1,10 @@
 """The hot restarts of a proxy process: it takes over from the previous process, and hands over to the next."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
 import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from node.host.reload import SUCCEEDED, ReloadReport
 from node.host.service_manager import inherited_sockets, notify, notify_ready
@@ -16,9 +13,7 @@ from node.processes.sidecar.reload import reload_report
 from node.processes.sidecar.status_lines import log_status
 from node.processes.sidecar.successor import Predecessor, start_successor
 from raftstate.user_errors import UserFacingError
-
-if TYPE_CHECKING:
-    from node.processes.sidecar.run import Runner
+lazy from node.processes.sidecar.run import Runner
 
 REPLACED_DRAIN_S = 600.0
 """How long a replaced process may drain. This is Envoy's default for a hot restart."""

@@ -4,8 +4,6 @@ The original process stays alive if it is the app's parent, or if a shell is wai
 service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil
@@ -14,13 +12,11 @@ import socket
 import tempfile
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import psutil
 
 from node.host.service_manager import notify
 from node.processes.sidecar.app_process import wait_for_exit
-
-if TYPE_CHECKING:
-    import psutil
 
 MESSAGE_MAX = 4096
 STOPPING = "STOPPING=1"
@@ -85,8 +81,6 @@ class Keeper:
 
     @pid.setter
     def pid(self, pid: int) -> None:
-        import psutil  # slow to import
-
         self._pid = pid
         self._process = None
         with suppress(psutil.NoSuchProcess):
@@ -94,8 +88,6 @@ class Keeper:
 
     def send_signal(self, number: int, *, has_reached: bool = False) -> None:
         """Send a signal to the sidecar, unless it ``has_reached`` it through its process group."""
-        import psutil
-
         self.stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
         if self._process is not None and not has_reached:
             with suppress(psutil.NoSuchProcess):

@@ -1,7 +1,5 @@
 """A sidecar's resolved settings, and the registration that is derived from them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
 from typing import Any

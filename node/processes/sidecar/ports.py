@@ -1,7 +1,5 @@
 """Automatic port selection for a sidecar. The result must not depend on the order in which sidecars start."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The process of one sidecar or gateway: its signals, its log, its reload, and the app as a child process."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

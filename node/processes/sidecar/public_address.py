@@ -1,7 +1,5 @@
 """The address of a sidecar's mTLS listener: where it binds, and what it advertises in its registration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

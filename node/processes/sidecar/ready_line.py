@@ -1,7 +1,5 @@
 """The line that a sidecar or gateway prints when it is ready. Scripts wait for it, so its marker never changes."""
 
-from __future__ import annotations
-
 READY = "is ready"
 DETAIL_PREFIX = "  "
 """The prefix of the lines that follow the ready line and list the identity and ports."""

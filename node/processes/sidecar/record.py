@@ -1,7 +1,5 @@
 """Lets a proxy that no supervisor has started record its runs where its agent finds them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from urllib.parse import quote

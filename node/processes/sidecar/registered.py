@@ -4,11 +4,9 @@ Consul clients register a sidecar inside its service (``Connect.SidecarService``
 ``connect-proxy``, with its port, upstreams and settings.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.api.client.client import ApiClient
 from node.processes.sidecar.errors import SidecarError
@@ -17,10 +15,7 @@ from node.processes.sidecar.upstreams import UpstreamSpec
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_loopback
 from raftstate.model.values.clusters import cluster_of, peer_of
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow, UpstreamRow
-
+lazy from node.api.client.results import AgentServiceRow, UpstreamRow
 
 PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality", "EnableTagOverride")
 """Registration fields that the sidecar does not use, but preserves when it registers again."""

@@ -5,8 +5,6 @@ the result, so this also works if the old process runs an earlier release. The n
 starts, and sends `SUCCEEDED` once it has taken over.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

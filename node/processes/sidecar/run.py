@@ -1,7 +1,5 @@
 """Runs one sidecar: its ports, registration, configuration and drain. Signals and reloads belong to its process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

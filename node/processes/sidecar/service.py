@@ -1,7 +1,5 @@
 """A service that has a sidecar, as ``proxy.json`` or its registration describes it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Requests that a sidecar or gateway makes before it serves. At boot, it may start before the agent and servers."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any, Unpack

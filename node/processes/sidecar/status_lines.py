@@ -1,7 +1,5 @@
 """The lines that a sidecar or gateway prints when it is ready, and when its configuration changes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from itertools import chain

@@ -7,8 +7,6 @@ PID when it starts, and ``ready`` once it is serving. The old one replies ``go``
 service's main process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -4,8 +4,6 @@ The agent sends the new process nothing until its configuration is complete. Thi
 configuration refers to. The old process can keep using what it loaded earlier, but the new one must load them again.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 

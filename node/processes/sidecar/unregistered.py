@@ -1,7 +1,5 @@
 """A sidecar's unit waits for its registration, which may come late or never, instead of restarting in a loop."""
 
-from __future__ import annotations
-
 import time
 
 from node.api.client.client import ApiClient

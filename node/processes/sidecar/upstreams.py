@@ -4,8 +4,6 @@ A service in another cluster is written ``SERVICE@DATACENTER`` or ``SERVICE@PEER
 name of one of the service's ports.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

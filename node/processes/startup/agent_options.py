@@ -1,7 +1,5 @@
 """Derives the agent's options from a node's settings."""
 
-from __future__ import annotations
-
 from node.api.dns.answers import served_domains
 from node.config.agent_options import AgentOptions
 from node.config.settings import ClusterConfig, NodeConfig, is_loopback

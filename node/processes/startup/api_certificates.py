@@ -1,7 +1,5 @@
 """Keeps the certificates of HTTPS and xDS current, by renewing them or by reading their files again."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 from types import ModuleType

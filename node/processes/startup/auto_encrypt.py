@@ -3,8 +3,6 @@
 As in Consul, the mesh CA signs it. The key and the chain share one file, so that they are replaced together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

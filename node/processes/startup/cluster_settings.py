@@ -6,8 +6,6 @@ behind cannot take a change back.
 A client agent also keeps a copy of its servers' access settings; see `node.processes.startup.servers_access`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

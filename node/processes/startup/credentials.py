@@ -1,7 +1,5 @@
 """The credentials with which a host can enroll."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence

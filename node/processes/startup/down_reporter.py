@@ -5,8 +5,6 @@ whose configuration or certificate is unusable sends nothing. A server that
 may be a copy sends nothing either, because its report would be taken for the original's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -27,6 +25,8 @@ from node.host.process_state.status import WAITING
 from node.processes.startup.installation import Installation
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.transport.link import server_address
+lazy from node.server.membership.moved_server import may_be_copy
+lazy from node.server.membership.remembered_members import last_known_servers
 
 log = logging.getLogger("lictor.node")
 
@@ -78,9 +78,6 @@ class DownReporter:
 
     def _server_addresses(self) -> set[str]:
         if self._node.is_server:
-            from node.server.membership.moved_server import may_be_copy  # a server has loaded these
-            from node.server.membership.remembered_members import last_known_servers
-
             if may_be_copy(self._config, self._node):
                 return set()
             servers = last_known_servers(self._config, self._node)

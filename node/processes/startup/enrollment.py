@@ -1,7 +1,5 @@
 """A host's first join, with any credential: one loop, one retry policy, and one way to store the result."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

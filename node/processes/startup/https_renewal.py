@@ -1,7 +1,5 @@
 """The HTTPS certificate of a node that has no ``https_cert_file``. The node CA signs it."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging

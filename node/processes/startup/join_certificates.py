@@ -1,7 +1,5 @@
 """Checks whether the TLS certificates in a Consul configuration can prove an agent's role when it joins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import asdict

@@ -1,7 +1,5 @@
 """Finds out whether a running agent could start again, by loading its files as a start does. It changes nothing."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

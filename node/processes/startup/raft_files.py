@@ -1,7 +1,5 @@
 """Notices that a running server's Raft files are gone. It keeps writing to its open file, and gets no error."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds what files have registered, and no longer define."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from node.agent.local import LocalState, Owner

@@ -1,7 +1,5 @@
 """Finds out why a node has no leader: the servers may be down, or may have continued without it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

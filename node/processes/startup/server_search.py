@@ -1,7 +1,5 @@
 """Looks for a node's servers while it cannot reach those that it knows: they may have moved or been replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import deque
@@ -12,6 +10,7 @@ from node.host.join_addresses import read_join_addresses
 from node.processes.startup.installation import Installation
 from proxy.net.jobs import rounds
 from raftstate.model.values.address import host_port, split_host_port
+lazy from node.config.auto_join.resolver import JoinAddresses
 
 POLL_S = 2.0
 JOINED_MAX = 16
@@ -38,8 +37,6 @@ class ServerSearch:
         self._installation = installation
         self._retry_join = None
         if config.join.retry_join:
-            from node.config.auto_join.resolver import JoinAddresses  # other agents need less memory without it
-
             self._retry_join = JoinAddresses(config.join.retry_join, config.join.retry_interval_s)
         self._joined: deque[str] = deque(maxlen=JOINED_MAX)
 

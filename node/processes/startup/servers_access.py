@@ -4,8 +4,6 @@ An agent authorizes reads, and its sidecars enforce intentions, by the agent's o
 reads themselves, so the files of a Consul client often lack those settings.
 """
 
-from __future__ import annotations
-
 from node.backend.protocol.access_settings import AccessDefaults
 from node.config.resolve import Configuration, Rank, Source
 from node.config.settings import ClusterConfig

@@ -1,7 +1,5 @@
 """Reads the certificates that a CA returns: PEM, DER or bare Base64, each as X.509 or PKCS #7. Pure."""
 
-from __future__ import annotations
-
 import base64
 import warnings
 from collections.abc import Iterable

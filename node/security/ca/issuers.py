@@ -4,8 +4,6 @@ The external CA certifies the root's subject and key. The mesh keeps trusting th
 outside the mesh build a path from the same leaves through this chain.
 """
 
-from __future__ import annotations
-
 import datetime
 from itertools import product
 

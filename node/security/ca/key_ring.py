@@ -4,8 +4,6 @@
 ciphers are authenticated, so the keys are tried in turn.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection
 

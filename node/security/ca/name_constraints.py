@@ -3,8 +3,6 @@
 One forbidden name makes a whole certificate invalid, so Lictor leaves out those that it adds and nobody needs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -4,8 +4,6 @@ Python reaches OpenSSL's path builder only through a handshake, so one is run in
 ``cryptography`` applies the rules of the Web PKI, which exclude URI constraints and some algorithms of private CAs.
 """
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Sources: the SPIFFE X.509-SVID standard (one URI SAN), Consul's leaf signing, an
 never see a leaf's key).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ HKDF-SHA256 derives an AES-256-GCM key. Frames follow: a length, then a cipherte
 only the last frame is empty, so a stream cannot be reordered or cut short.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import struct

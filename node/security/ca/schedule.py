@@ -1,7 +1,5 @@
 """When a CA is rotated automatically. Pure."""
 
-from __future__ import annotations
-
 import datetime
 
 from cryptography import x509

@@ -3,8 +3,6 @@
 Format: a version byte, a 12-byte nonce, ciphertext and tag. The root's ID is the associated data.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Builds the mesh CA's certificates: roots, cross-signed roots and leaves. Times and serial numbers are arguments."""
 
-from __future__ import annotations
-
 import datetime
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Issues each kind of leaf under an external CA's chain and verifies it, before that chain is used."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ As in Consul, ``encrypt`` admits any agent unless the servers verify certificate
 it names, and with ``auto_encrypt`` an ACL token admits a client agent.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

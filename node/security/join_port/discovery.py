@@ -1,7 +1,5 @@
 """Decides which servers bootstrap a cluster, and when an agent has discovered its cluster. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

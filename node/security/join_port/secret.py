@@ -4,8 +4,6 @@
 5869 with SHA-256, one block each).
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 

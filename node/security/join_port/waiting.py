@@ -1,7 +1,5 @@
 """The HTTP API of an agent that has no cluster yet. It waits for an address from ``agent/join``."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from typing import Any

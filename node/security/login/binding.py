@@ -3,8 +3,6 @@
 Source: Consul's ``agent/consul/auth/binder.go``.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Source: Consul's ``internal/go-sso/oidcauth/config.go``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

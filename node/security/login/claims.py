@@ -4,8 +4,6 @@ Source: Consul's ``ClaimMappings`` and ``ListClaimMappings``. A claim is selecte
 6901). Strings, booleans and numbers become strings, and numbers lose their fractional part.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fetches JSON documents from an identity provider or Vault, with size and time limits."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import codecs

@@ -3,8 +3,6 @@
 Source: Kubernetes' TokenReview API (``authentication.k8s.io/v1``), and Consul's "Kubernetes auth method" page.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Any

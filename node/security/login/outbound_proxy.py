@@ -1,7 +1,5 @@
 """The proxy variables for a node's requests to identity providers, ACME servers and Vault."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Source: OpenID Connect Core 1.0 and Discovery 1.0, RFC 7636 (PKCE).
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import logging

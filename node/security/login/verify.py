@@ -3,8 +3,6 @@
 Source: Consul's ``internal/go-sso/oidcauth`` for the rules, RFC 7519 for the claims.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any

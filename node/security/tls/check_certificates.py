@@ -1,7 +1,5 @@
 """Reads the certificates that ``enable_agent_tls_for_checks`` gives to an agent's own health checks."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from urllib.parse import urlsplit

@@ -4,8 +4,6 @@ A host signs a message of the join with its certificate's key. As in Consul, a c
 name ``server.DATACENTER.DOMAIN``. The files are read for every use, because other tools renew them.
 """
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 

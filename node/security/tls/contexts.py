@@ -4,8 +4,6 @@
 package, which costs 7 MiB that an agent without a sidecar does not need.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -23,6 +21,7 @@ from node.security.tls.wrong_datacenter import wrong_datacenter
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.model.rows.hosts import host_id_of
 from raftstate.transport.notice_link import ALPN_NOTICES
+lazy from node.security.ca.key_ring import KEY_BYTES
 
 ALPN_RAFT = "lictor-raft/1"
 ALPN_RPC = "lictor-rpc/1"
@@ -115,8 +114,6 @@ class TlsFiles(msgspec.Struct, frozen=True):
 
 def load_cluster_key(path: Path) -> bytes:
     """Read the key ring. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
-    from node.security.ca.key_ring import KEY_BYTES  # which client agents do not need
-
     require_private_file(path)
     try:
         key = path.read_bytes()

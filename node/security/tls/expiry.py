@@ -3,8 +3,6 @@
 It does not use the cryptography package, which would cost an agent 7 MiB.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import re

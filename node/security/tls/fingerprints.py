@@ -1,7 +1,5 @@
 """Fingerprints of public keys. They identify a key across renewals of its certificate."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """TLS for the HTTP API and xDS, with certificates that their clients trust."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

@@ -1,7 +1,5 @@
 """The names in the certificates that the node CA signs for the HTTPS API. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterable
 

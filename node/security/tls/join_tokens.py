@@ -11,8 +11,6 @@ Host and server prove to each other that they know the secret, and bind the proo
 certificate, so it cannot relay either proof.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac

@@ -12,8 +12,6 @@ An automatic rotation relies on that cross-signature alone. It has one step, and
 stays trusted for years, and keeps signing HTTPS certificates.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A node's operator warnings: certificate expiry, and clock skew, which can make certificates invalid."""
 
-from __future__ import annotations
-
 import logging
 import time
 

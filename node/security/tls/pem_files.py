@@ -1,7 +1,5 @@
 """Loads certificate and key files. Never prompts for a passphrase; errors name the file and the cause."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

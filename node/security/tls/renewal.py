@@ -6,8 +6,6 @@ so the servers issue one that is valid in both cases (`node.security.tls.certifi
 If the servers cannot issue certificates, because none of them has the CA's key, only expiry warnings are logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import importlib

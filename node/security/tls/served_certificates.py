@@ -1,7 +1,5 @@
 """Checks that a gateway can serve a certificate, or load a CA bundle, before either is stored."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The node CA of hosts that share a secret. Each host derives the same CA from it, so the CA is never sent."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

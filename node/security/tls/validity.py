@@ -7,11 +7,11 @@ A node CA is trusted for as long as it is in ``ca.pem``, like any trust anchor i
 servers that were off when it expired could never rotate it. The certificates that it had issued expire with it.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from typing import Any
+
+lazy from cryptography import x509
 
 from node.errors import PkiError
 
@@ -44,6 +44,4 @@ def trust_anchor(ssl_object: Any) -> str:
 
 
 def _end_s(der: bytes) -> float:
-    from cryptography import x509  # imported late: it is large, and few chains have an intermediate
-
     return x509.load_der_x509_certificate(der).not_valid_after_utc.timestamp()

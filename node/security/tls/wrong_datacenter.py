@@ -3,8 +3,6 @@
 A single server works with such a certificate, so it only causes a warning. Other nodes and datacenters reject it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

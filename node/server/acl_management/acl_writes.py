@@ -5,8 +5,6 @@ secret is sent with the command over RPC, and the server checks it again. The se
 because only servers can encrypt it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

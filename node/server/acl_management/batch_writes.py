@@ -3,8 +3,6 @@
 See `node.server.acl_management.acl_writes` for the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -3,10 +3,7 @@
 That server accepts the secret whatever the state says, so the write would report a revocation that does not hold.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING
 
 from node.backend.acl.tokens import TokenResolver
 from node.backend.protocol.operator_rpcs import HasConfiguredToken
@@ -14,9 +11,7 @@ from node.errors import BadRequest, NodeError
 from node.server.backend.peers import PeerConnections, call_server
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.state import commands as c
-
-if TYPE_CHECKING:
-    from node.server.backend.backend import ServerBackend
+lazy from node.server.backend.backend import ServerBackend
 
 TIMEOUT_S = 1.0
 """A server that does not respond must not prevent a revocation."""

@@ -1,7 +1,5 @@
 """Installs ACL writes, batches and logins."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.backend.acl.tokens import TokenResolver
@@ -22,6 +20,7 @@ from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.batch_writes import BatchWrites
 from node.server.acl_management.pod_tokens import release_pods
 from node.server.core import ServerCore
+lazy from node.server.acl_management.logins import Logins
 
 
 def install(core: ServerCore) -> None:
@@ -32,8 +31,6 @@ def install(core: ServerCore) -> None:
 
 
 def _add_acl_rpcs(core: ServerCore, tokens: TokenResolver) -> None:
-    from node.server.acl_management.logins import Logins  # imported late: JWT verification takes 1 MiB
-
     config = core.config
     secrets = core.secrets
     events = core.audit_log.events

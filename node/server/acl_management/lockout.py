@@ -4,11 +4,9 @@ Only a token with ``acl:write`` can change ACLs, so that permission is lost only
 caller. This is checked before the write is proposed: the state machine must apply whatever an older release accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.backend.acl.tokens import caller_token, lookup_key, principal_of
 from node.errors import BadRequest
@@ -19,10 +17,8 @@ from raftstate.state import commands as c
 from raftstate.state.acl_grants import grants_of
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.store import Store
-
-if TYPE_CHECKING:
-    from node.backend.interface import Applied
-    from node.server.backend.backend import ServerBackend
+lazy from node.backend.interface import Applied
+lazy from node.server.backend.backend import ServerBackend
 
 Rules = tuple[str, ...]
 _ACL_CHANGES = (c.UpsertToken, c.DeleteToken, c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)

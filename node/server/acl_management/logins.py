@@ -5,8 +5,6 @@ Any server can run them. The data needed between the two steps of a browser logi
 parameter, encrypted with the cluster key, so one server can finish a login that another started.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import hmac

@@ -1,7 +1,5 @@
 """Deletes the ACL tokens of Kubernetes pods that no longer exist. The leader deletes those of removed nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from node.backend.interface import Applied

@@ -3,8 +3,6 @@
 A record follows its action, so a leader that fails in between leaves none. Its log has the action even then.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Authorizes the writes of client agents and of other datacenters, on the leader and against its state."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

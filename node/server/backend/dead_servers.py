@@ -3,8 +3,6 @@
 A server cannot tell the difference itself, because the leader stops replicating to it with the entry that removes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from raftstate.model.rows.kv import INTERNAL_PREFIX

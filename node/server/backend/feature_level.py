@@ -5,8 +5,6 @@ can be rolled back. The hold is a countdown, not a deadline: neither a wrong clo
 release can end it. `OLDEST_LEVEL` is never held back: the leader writes nothing else until the cluster has it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

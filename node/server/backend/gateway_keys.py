@@ -1,7 +1,5 @@
 """Private keys of gateway certificates: encrypted with the cluster key, and decrypted for the gateways using them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Callable, Iterator

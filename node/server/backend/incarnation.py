@@ -6,8 +6,6 @@ it has followed no leader since it started. A new name thus means that writes *m
 read everything again; see `node.agent.servers.incarnation`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

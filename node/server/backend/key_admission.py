@@ -3,8 +3,6 @@
 Agents have already normalized and sealed what they send, but the leader does not rely on that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The retry rules for reads, writes and operator RPCs are all here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 

@@ -1,7 +1,5 @@
 """Bounds the trees that transactions read in the log, where every server runs them in one step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,11 +1,9 @@
 """The operator RPCs that a server implements, and how they reach the leader."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -21,6 +19,7 @@ from node.backend.rpc.simulated_partitions import FaultFilter
 from node.errors import BadRequest, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable, Unsupported
 from node.observability.audit_log.events import Events
 from node.security.ca.key_ring import SealError
+from node.server.backend.feature_level import FeatureLevel
 from node.server.backend.leader_route import LeaderRoute, translate
 from node.server.backend.raft_servers import raft_servers
 from node.server.lineage.recoveries import RecoveredState, Recoveries
@@ -36,11 +35,8 @@ from raftstate.state.leaked_roots import predates_leak
 from raftstate.state.machine import StateMachine
 from raftstate.state.snapshot import Restorer
 from raftstate.state.store import Store
-
-if TYPE_CHECKING:
-    from node.server.backend.dead_servers import DeadServers
-    from node.server.mesh_ca.authority import MeshCa
-from node.server.backend.feature_level import FeatureLevel
+lazy from node.server.backend.dead_servers import DeadServers
+lazy from node.server.mesh_ca.authority import MeshCa
 
 log = logging.getLogger("lictor.ca")
 

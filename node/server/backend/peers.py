@@ -1,7 +1,5 @@
 """RPC connections to the other servers, one each, dialled when first needed."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence

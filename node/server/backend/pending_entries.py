@@ -4,8 +4,6 @@ Entries are checked against the stored ones. So a write waits for each pending w
 whose verdict it could change. All other writes go into the log together, and share a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """The Raft servers in Consul's API format. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from node.backend.protocol.operator_rpcs import RaftServer

@@ -4,8 +4,6 @@ Each call is accompanied by a probe, which outlives the call's timeout. So a ser
 never taken for silent, and one that resumes is asked again after one round trip.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

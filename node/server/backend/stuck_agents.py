@@ -3,8 +3,6 @@
 It needs nothing from the agent, so it also covers one that waits for the indexes of a lost cluster.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 STUCK_AFTER_S = 10.0

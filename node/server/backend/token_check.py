@@ -1,7 +1,5 @@
 """The leader's side of `node.backend.acl.token_versions`."""
 
-from __future__ import annotations
-
 from node.backend.acl.token_versions import version_of
 from node.backend.protocol.wire import TokenVersions
 from node.errors import OutdatedToken

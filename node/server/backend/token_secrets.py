@@ -5,17 +5,16 @@ tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to 
 secret's owner is the associated data: see `raftstate.state.sealed`, where every sealed field must be listed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+lazy from cryptography.hazmat.primitives.hashes import SHA256
+lazy from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-    from node.security.ca.key_ring import KeyRing
+lazy from node.security.ca.key_ring import KeyRing
 
 log = logging.getLogger("lictor.acl")
 
@@ -32,11 +31,6 @@ class TokenSecrets:
 
     def _cipher(self, key: bytes) -> AESSIV:
         if key not in self._ciphers:
-            # Imported here, because client agents load this module but never encrypt.
-            from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-            from cryptography.hazmat.primitives.hashes import SHA256
-            from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
             self._ciphers[key] = AESSIV(HKDF(SHA256(), 64, salt=None, info=_PURPOSE).derive(key))
         return self._ciphers[key]
 
@@ -56,8 +50,6 @@ class TokenSecrets:
 
     def decrypt(self, name: str, data: bytes) -> str:
         """Decrypt one secret. Raises ValueError if it was not encrypted with this cluster key under this name."""
-        from cryptography.exceptions import InvalidTag
-
         if data[:1] != VERSION:
             raise ValueError("unknown format")
         for key in self._ring.keys.values():

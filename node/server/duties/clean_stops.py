@@ -5,8 +5,6 @@ leader notes the stop in the output of the node's ``serfHealth`` check, where th
 removes the note. If the node fails with the note, it is deregistered, as after ``lictor leave``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH

@@ -3,8 +3,6 @@
 An agent can write only the results of the checks assigned to it, so its certificate is sufficient authorization.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """What the leader writes about hosts that are gone, so that their credentials and rows do not pile up. Pure."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection
 

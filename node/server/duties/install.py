@@ -1,7 +1,5 @@
 """Installs the leader's duties, and the periodic work of every server."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.backend.protocol.down_rpcs import ReportCleanStop

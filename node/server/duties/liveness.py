@@ -5,8 +5,6 @@ leader gives every agent a full deadline once, so that an election does not mark
 extended while a server is overloaded, and while agents that were lost together are coming back.
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections.abc import Collection, Iterable

@@ -4,8 +4,6 @@ Every server counts from when it has applied the end of the session, on its mono
 commit, so a delay is never too short. An election does not start it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """The periodic tasks that every server runs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -3,8 +3,6 @@
 The operator may have to give each host the new address, and the hosts that were moved must still find the others.
 """
 
-from __future__ import annotations
-
 from node.server.lineage.stored import lineage_of, record_in
 from raftstate.model.rows.catalog import AWAITED_S, SERF_HEALTH, is_awaited
 from raftstate.state.store import Store

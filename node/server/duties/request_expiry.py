@@ -1,7 +1,5 @@
 """Expires request IDs by the servers' monotonic clocks. By the times in the log, one wrong clock would expire all."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -5,8 +5,6 @@ the time that is left. The leader counts it down there, so the next leader conti
 clocks. The check is removed at zero, or together with the copy once the host has taken over from Consul.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -11,8 +11,6 @@ In the worst case, a partition of one host outlasts ``deregister_after``, or tha
 time. Those hosts are expelled. A host that has left the catalog has said that it is gone, and is never held.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

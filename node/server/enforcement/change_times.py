@@ -1,7 +1,5 @@
 """Remembers when this server applied the changes that proxies must follow, to tell for how long one lags."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Installs the reports of applied configuration, and the read that waits for them."""
 
-from __future__ import annotations
-
 from node.backend.protocol.enforcement_rpcs import CompareApplied, GetEnforcement, ReportApplied
 from node.server.core import ServerCore
 from node.server.enforcement.change_times import ChangeTimes

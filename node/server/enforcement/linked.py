@@ -1,7 +1,5 @@
 """Tells whether a change in a federated datacenter has arrived in this one. Pure."""
 
-from __future__ import annotations
-
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Origin, Subject
 from raftstate.model.rows.certificates import RevocationKey
 from raftstate.model.rows.replication import ReplicationState

@@ -1,7 +1,5 @@
 """One server's reports of what proxies have applied, and their comparison with its state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Which proxies a question concerns, and what the catalog says about them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from node.backend.protocol.access_settings import INTENTION_POLICY

@@ -1,7 +1,5 @@
 """The leader's side: asks all servers about the affected proxies, until none is behind."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

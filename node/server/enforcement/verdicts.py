@@ -1,7 +1,5 @@
 """Judges the proxies of one node by its last report, by the catalog and by their ports. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 Each step of a node CA rotation waits for all nodes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable
 

@@ -1,7 +1,5 @@
 """Keeps in memory why nodes are down, as they have reported it, until they are back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

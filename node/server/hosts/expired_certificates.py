@@ -3,8 +3,6 @@
 Servers need none of this: they have the node CA's key, and issue their own certificates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -1,7 +1,5 @@
 """Expels hosts, and keeps banned certificates off a server's RPC port."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

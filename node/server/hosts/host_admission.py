@@ -1,7 +1,5 @@
 """Verifies what a host without a join token presents, and applies the server's `JoinPolicy` to it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Signs certificates for the HTTPS API with the node CA."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Installs how hosts join, renew their certificates, report and are expelled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A server's stored join tokens: creates, lists and revokes them, and admits hosts with their ACL tokens."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import os

@@ -1,7 +1,5 @@
 """Gives a host the tokens for the services that it may run."""
 
-from __future__ import annotations
-
 from node.backend.acl.tokens import lookup_key
 from node.backend.protocol.host_rpcs import GetServiceToken, ServiceToken
 from node.host.host_tokens import DNS, service_token

@@ -1,7 +1,5 @@
 """The leader rotates the mesh's root and the node CA when they are due, and any server reports their schedules."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

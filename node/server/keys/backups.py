@@ -1,7 +1,5 @@
 """The record of the last backup, and what else ``lictor status`` and the metrics need to know about recovery."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import time

@@ -4,8 +4,6 @@ A new key is first written to every server's disk, and only then activated throu
 secret, and the log and its snapshots never contain a key that the replaced one decrypts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

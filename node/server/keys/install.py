@@ -1,7 +1,5 @@
 """Installs the cluster key, backups, the rotation of both CAs, and the keys of gateways."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -4,8 +4,6 @@ A repair is an ordinary check-and-set batch, so all releases apply it identicall
 because during an upgrade the leader may be an older one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

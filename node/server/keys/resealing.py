@@ -1,7 +1,5 @@
 """Finds the key of each sealed secret, and seals those of inactive keys again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable

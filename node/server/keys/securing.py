@@ -4,8 +4,6 @@ The replicated state names the current step and what it replaces. Each step comp
 new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Installs the upkeep of the lineage, and the command that takes the hosts."""
 
-from __future__ import annotations
-
 from node.backend.protocol.operator_rpcs import TakeHosts
 from node.backend.protocol.rollbacks import GetRollbacks
 from node.jobs import ServerJob

@@ -1,7 +1,5 @@
 """The leader records a recovery or a restore in the state, and then watches for the servers that it has replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The lineage and the rollbacks in the replicated state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 

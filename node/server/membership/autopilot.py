@@ -1,19 +1,15 @@
 """Autopilot: server health in Consul's format, and which failed servers may be removed. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.backend.protocol.operator_rpcs import AutopilotHealth, AutopilotServer, AutopilotSettings
 from node.config.settings import Liveness
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.model.values.durations import format_duration
-
-if TYPE_CHECKING:
-    from raftstate.replica.types import RaftStatus  # a client agent shows the report without loading the replica
+lazy from raftstate.replica.types import RaftStatus
 
 DEFAULTS = AutopilotConfig()
 REPLACED_AFTER_S = 10.0

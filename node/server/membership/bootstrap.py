@@ -13,8 +13,6 @@ No server starts an election before all initial servers have these entries. So i
 taken part in an election, the empty one has lost its disk, and possibly a recorded vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 

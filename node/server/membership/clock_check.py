@@ -1,11 +1,8 @@
 """The servers' clocks. Their median is the cluster's time, against which every node's clock is judged."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time
-from typing import TYPE_CHECKING
 
 from node.backend.protocol import wire
 from node.errors import NodeError, Refused
@@ -13,10 +10,8 @@ from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock, describe_of
 from proxy.net.jobs import rounds
 from raftstate.clock import boot_clock
 from raftstate.raft.membership import Member
-
-if TYPE_CHECKING:
-    from node.server.backend.peers import PeerConnections
-    from raftstate.replica.replica import Replica
+lazy from node.server.backend.peers import PeerConnections
+lazy from raftstate.replica.replica import Replica
 
 TIMEOUT_S = 0.5
 INTERVAL_S = 3.0

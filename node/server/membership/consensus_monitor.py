@@ -4,8 +4,6 @@ The size of a lag does not show that: a busy follower is always some entries beh
 cluster may lack only one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -7,8 +7,6 @@ A server that takes over a dead member's address removes that member, and a seco
 is refused: an address and a name each belong to one server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 

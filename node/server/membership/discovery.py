@@ -4,8 +4,6 @@ A server without a leader greets every address that it knows, and a leader greet
 it. A healthy cluster sends no greetings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

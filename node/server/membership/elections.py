@@ -4,8 +4,6 @@ Nothing can be written without a quorum, so the next leader reports the outage. 
 learns from the other servers when the outage began.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

@@ -1,8 +1,6 @@
 """Recovery from a lost quorum (`lictor operator raft recover -peers`): a stopped server continues from the state on
 its disk, with a membership that the operator specifies."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import uuid

@@ -1,7 +1,5 @@
 """The leader asks the other servers about one that it cannot reach, because the fault may be in its own link."""
 
-from __future__ import annotations
-
 import asyncio
 
 from node.backend.protocol.consensus_rpcs import ProbeMember

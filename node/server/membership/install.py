@@ -1,7 +1,5 @@
 """Installs how servers find each other, join, return, repair themselves and report on Raft."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

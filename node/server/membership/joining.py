@@ -4,8 +4,6 @@ This applies to a new server in a running cluster, and to one that was removed w
 server that lost its Raft data asks to be removed first (`node.server.membership.rejoin`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

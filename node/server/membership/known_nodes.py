@@ -1,7 +1,5 @@
 """The cluster's servers and agents, according to this server's state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ After a pause, a follower reads the heartbeats that have queued up, and a leader
 after a pause, or a leader's return in the same term, contact counts only once it has lasted for `SETTLED_S`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Any, NamedTuple

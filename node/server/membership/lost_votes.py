@@ -4,8 +4,6 @@ A copy of a server's files has the same certificate, so the request proves nothi
 without data takes no part in Raft. If the member still responds, it is another process.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from node.backend.protocol.action_rpcs import ActionKind

@@ -1,7 +1,5 @@
 """A server that starts with its state at a new address may be a copy. Two processes must not vote under one ID."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

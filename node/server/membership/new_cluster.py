@@ -5,8 +5,6 @@ file in that directory. ``lictor operator raft new-cluster`` renames the file, a
 permission lasts only as long as that process, so it cannot apply to a later boot without the disk.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Records a server that has not joined under its current name: it was renamed, or got its certificate otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """The leader adds a server, or records its new address."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ A server's Raft ID is the name in its certificate, and does not change when the 
 sections are matched by address to the IDs in the membership on disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -15,8 +15,6 @@ A server that is still empty when no server with the state responds any more dec
 (`node.server.membership.bootstrap`). Its marker then counts as the memory of a cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

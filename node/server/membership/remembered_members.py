@@ -4,8 +4,6 @@ They are stored beside its certificate, and not with its Raft data. So a host th
 act as that server, knows that it must not start a cluster of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

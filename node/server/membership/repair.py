@@ -4,8 +4,6 @@ It changes nothing until the other servers have a leader without it, which prove
 write. Until then its files may be the most complete copy. It then rejoins as after a lost disk (`rejoin.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The leader lets one damaged server repair itself at a time, and records the repairs for ``lictor status``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Starts Raft on a server: immediately if it has cluster state, otherwise by bootstrapping, joining or rejoining."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

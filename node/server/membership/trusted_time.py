@@ -1,7 +1,5 @@
 """The time by which the leader deletes what has expired. No single clock can move it forward."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging

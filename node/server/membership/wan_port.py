@@ -1,7 +1,5 @@
 """The WAN port of a server. It accepts other datacenters' joins, and nothing else."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 

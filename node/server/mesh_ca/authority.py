@@ -4,8 +4,6 @@ Its state is replicated, except for the decrypted key of the active root. A depo
 because root changes use compare-and-set on the active root.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

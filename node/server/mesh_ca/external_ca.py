@@ -6,8 +6,6 @@ Nothing in the mesh waits for this. If Vault fails, only the chain for verifiers
 unless the previous rotation is still in progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

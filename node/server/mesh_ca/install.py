@@ -1,7 +1,5 @@
 """Installs the rotation of the mesh's root, its external CA, and the trust in linked clusters."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.backend.protocol import ca_rpcs

@@ -4,8 +4,6 @@ The API can change that configuration too, so the file cannot simply win. Each s
 applied, and applies the file's value only if it differs after a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -3,8 +3,6 @@
 A peer belongs to someone else, so the size of its copy is limited, and so is the rate at which it grows the Raft log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -8,8 +8,6 @@ It also stores whether each cluster works (`LinkedTrust.is_working`). That ends 
 A root with the subject of another cluster's root is rejected, because OpenSSL finds issuers by name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -8,8 +8,6 @@ Failed hosts and linked clusters that are down are skipped. Otherwise one of the
 everywhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The leader's requests to Vault. Files are read for each request, so that replacing them needs no restart."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

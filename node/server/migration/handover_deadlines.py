@@ -3,8 +3,6 @@
 It needs neither of them, nor Consul. Once the command is stopping Consul, only `node.migration.conclusion` decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

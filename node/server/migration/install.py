@@ -1,7 +1,5 @@
 """Installs the live migration from Consul."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.backend.protocol import migration_rpcs

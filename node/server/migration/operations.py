@@ -1,7 +1,5 @@
 """A server's part in a live migration: it applies the mirror's writes, and as leader remembers its reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol

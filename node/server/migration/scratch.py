@@ -1,7 +1,5 @@
 """A cluster's state in memory, to rehearse writes. They pass the leader's checks, but there is no Raft or disk."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import AsyncIterator, Mapping

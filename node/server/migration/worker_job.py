@@ -4,8 +4,6 @@ The mirror parses whole catalogs and snapshots, which would delay Raft in this p
 when leadership is lost, and takes the snapshots' secrets with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Installs the methods that agents and other servers call, and this server's own heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

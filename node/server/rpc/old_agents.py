@@ -1,7 +1,5 @@
 """Fails the nodes of client agents that are too old; see `node.backend.protocol.old_releases`."""
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

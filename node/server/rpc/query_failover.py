@@ -1,11 +1,8 @@
 """Runs a prepared query on a server: first in this datacenter, then in its failover targets."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -24,9 +21,7 @@ from node.server.backend.token_secrets import TokenSecrets
 from raftstate.model.rows.cluster_keys import query_secret_name
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.values.clusters import describe_cluster, peer_of
-
-if TYPE_CHECKING:
-    from node.multicluster.consul_fallback.client import ConsulFallback
+lazy from node.multicluster.consul_fallback.client import ConsulFallback
 
 log = logging.getLogger("lictor.federation")
 
@@ -138,10 +133,6 @@ class QueryExecutor:
 
     def _consul(self) -> ConsulFallback:
         if self._fallback is None:
-            from node.multicluster.consul_fallback.client import (
-                ConsulFallback,  # servers start Raft before they load aiohttp
-            )
-
             config = self._config
             self._fallback = ConsulFallback(config.consul_fallback, config.datacenter, acl_enabled=config.acl_enabled)
         return self._fallback

@@ -3,8 +3,6 @@
 Each server reads the clocks of the others every few seconds, even without a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 RECENT_S = 8.0

@@ -1,7 +1,5 @@
 """Combines the servers' records of calls with the catalog, into the evidence for a prediction. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 

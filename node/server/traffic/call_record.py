@@ -3,8 +3,6 @@
 The record is outside Raft, because it changes with every report, and no decision of the cluster depends on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -10,8 +10,6 @@ requests, so over time it gets what a single proxy would admit.
 For a second or two after an election, every client gets the full limit at each proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ The agent runs them (`node.agent.connectivity_probes`). It resolves the destinat
 pointed at arbitrary addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A tap stays active while a client polls it; each poll renews it on all servers. 
 response to their traffic report, which is sent immediately when taps change.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

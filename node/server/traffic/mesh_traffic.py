@@ -5,8 +5,6 @@ The response to an agent's report is held until the next report is due. When a c
 responses are sent immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

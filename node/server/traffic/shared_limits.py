@@ -1,7 +1,5 @@
 """Divides shared rate limits among sidecars or gateways. Runs on the leader, which tracks the demand at each."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

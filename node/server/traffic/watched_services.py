@@ -1,7 +1,5 @@
 """The services whose breakdown someone is watching. Agents report instances and routes only for these."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 SERVICES_MAX = 32

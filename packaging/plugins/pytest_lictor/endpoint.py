@@ -1,7 +1,5 @@
 """Addresses that a test can call, and a small HTTP client for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Injects faults, and undoes them in any order."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from typing import Self

@@ -1,7 +1,5 @@
 """The hooks around tests that use a mesh. The first such test registers them, because they need a recent pluggy."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """Catches two mistakes with ``mesh.allow`` and ``mesh.deny``: a ``with`` block, and a misspelled name."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from http.client import HTTPException

@@ -1,7 +1,5 @@
 """The nodes, services and instances of a mesh."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Sequence

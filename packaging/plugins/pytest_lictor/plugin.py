@@ -1,7 +1,5 @@
 """The fixtures. Every pytest run loads this module, so it must load with any version of pytest and pluggy."""
 
-from __future__ import annotations
-
 import platform
 import re
 from collections.abc import Callable, Iterable, Iterator

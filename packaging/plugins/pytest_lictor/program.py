@@ -1,7 +1,5 @@
 """Runs the ``lictor`` program for one cluster, and stops that cluster however pytest ends."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The sections that are added to the report of a failed test."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Collection, Iterator

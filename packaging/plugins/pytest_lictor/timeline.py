@@ -1,7 +1,5 @@
 """What a test did to its mesh, and which calls failed meanwhile."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Calls that run in the background while a test injects faults."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Whether a fault between two services has met a call, according to the counters of their sidecars."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from http.client import HTTPException

@@ -1,7 +1,5 @@
 """What is checked after each test, however it ended: a test passes only if it has tested what it says."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pytest_lictor.program import MeshError

@@ -1,7 +1,5 @@
 """DNS resolution for one external endpoint. Hostnames that resolve to internal addresses are rejected (SSRF)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """A pooled connection to an external service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The upstream cluster to which the HTTP router sends requests for an external service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import ChainMap
 from functools import partial

@@ -1,7 +1,5 @@
 """A connection to an external service that is still being established."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Makes the connections to one external service: the choice of endpoint, parallel attempts and TLS origination."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """The endpoints of one external service, and the choice among them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The settings of a forward proxy: its address, its credentials and the hosts that bypass it. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 

@@ -1,7 +1,5 @@
 """The interface through which a connector reaches an external host, directly or through a forward proxy."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import NamedTuple, Protocol

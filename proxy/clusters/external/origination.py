@@ -1,7 +1,5 @@
 """TLS origination to one external service."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """Diagnostics for external services: whether they can be reached, and what is wrong if not."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Mapping, Sequence

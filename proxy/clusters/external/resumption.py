@@ -1,7 +1,5 @@
 """TLS session resumption with external servers."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The status that a terminating gateway reports for one external service, and the schedule of its probes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

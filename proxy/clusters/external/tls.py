@@ -1,16 +1,17 @@
 """TLS for external services: client contexts, and explanations of failed handshakes."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+lazy from cryptography import x509
+
 from proxy.identity.certificate_files import file_stamp, no_password
 from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.proxy.external import ExternalTls
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+lazy from proxy.identity.ingress_tls import names_of
 
 _EXPIRED, _NOT_YET_VALID = 10, 9
 _UNKNOWN_CA = (2, 18, 19, 20, 21)
@@ -112,10 +113,6 @@ def names_and_expiry(certificate: Mapping[str, Any]) -> tuple[tuple[str, ...], f
 
 def describe_certificate(der: bytes) -> str:
     """Return the names and expiry of an unverified certificate, as text."""
-    from cryptography import x509
-
-    from proxy.identity.ingress_tls import names_of
-
     certificate = x509.load_der_x509_certificate(der)
     until = datetime.fromtimestamp(certificate.not_valid_after_utc.timestamp(), UTC)
     return f"it is for {', '.join(sorted(names_of(certificate))[:5]) or 'no name'}, until {until:%Y-%m-%d %H:%M} UTC"

@@ -1,7 +1,5 @@
 """Connections to external services through a forward proxy, with HTTP CONNECT (RFC 9110, section 9.3.6)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

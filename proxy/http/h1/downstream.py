@@ -3,8 +3,6 @@
 :mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` choose the upstream.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.channels.socket_channel import SocketChannel

@@ -5,8 +5,6 @@ Only validated headers reach the other side.
 Sources: RFC 9110 (hop-by-hop fields 7.6.1, trailers 6.5.1), RFC 9112 (targets 3.2, framing 6).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from http import HTTPStatus

@@ -13,8 +13,6 @@ registered method only in case is also rejected, because an app that ignores cas
 permission has checked.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ Parsing only appends to :attr:`RequestParser.messages`; the caller acts after :m
 A request that is malformed in the bytes received so far is therefore rejected before any of it is forwarded.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -4,8 +4,6 @@ One request is active at a time. A pipelined request waits, unparsed if possible
 response. Subclasses handle the active request.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 

@@ -8,8 +8,6 @@ head both give the same result, which ``tests/property/test_http_scanner.py`` ch
 the scanner is slower than llhttp, so it then returns None for every head.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

@@ -1,7 +1,5 @@
 """Applies a body transform to a response for an HTTP/1.1 client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Tunnels: two channels joined after a connection has switched protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proxy.net.channel import Channel, Data

@@ -4,8 +4,6 @@ It validates the responses, with :mod:`proxy.http.h1.scanner` or else llhttp, an
 understands.
 """
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser

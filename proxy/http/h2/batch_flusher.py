@@ -4,8 +4,6 @@ HTTP/1.1 responses arrive one by one, each on its own connection. With batching,
 in one TLS record and one system call.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.http.h2.exchange import ExchangeOwner

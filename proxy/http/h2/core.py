@@ -8,8 +8,6 @@ ends the stream or the connection, as the RFC specifies.
 compares this module with the ``h2`` package.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from h2.errors import ErrorCodes

@@ -3,8 +3,6 @@
 :mod:`proxy.http.h2.relay` relays each request once it has started.
 """
 
-from __future__ import annotations
-
 import logging
 from time import monotonic
 from typing import Final

@@ -1,7 +1,5 @@
 """One end of an HTTP/2 connection: runs the I/O-free :class:`Http2Core` on a channel, and handles backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import monotonic

@@ -1,7 +1,5 @@
 """Protocol errors of an HTTP/2 peer."""
 
-from __future__ import annotations
-
 from h2.errors import ErrorCodes
 
 from proxy.errors import ProxyError

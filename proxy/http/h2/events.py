@@ -1,7 +1,5 @@
 """Events of an HTTP/2 connection, returned by :meth:`proxy.http.h2.core.Http2Core.receive`."""
 
-from __future__ import annotations
-
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.request import Http2Request
 from proxy.message.headers import Field

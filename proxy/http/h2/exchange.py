@@ -3,8 +3,6 @@
 Data is forwarded only as fast as its receiver's flow control allows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from h2.errors import ErrorCodes

@@ -4,8 +4,6 @@ Names and values are validated when they are decoded as literals, and the list a
 :mod:`proxy.http.h2.request` does the latter for requests.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Detects HTTP/2 floods: rapid resets, and frames that carry no headers or data. Performs no I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.http.h2.core import Http2Core

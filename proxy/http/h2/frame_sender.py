@@ -1,7 +1,5 @@
 """The sending part of an HTTP/2 connection (RFC 9113): frames within the peer's windows and limits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.http.h2.fields import FieldList

@@ -1,7 +1,5 @@
 """HTTP/2 frames: their constants, encoding and common checks (RFC 9113, sections 4 and 6)."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -8,8 +8,6 @@ valid. Once an invalid field has been seen, fields from the table are checked to
 ``tests/property/test_http2_hpack.py`` compares this module with the package.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from h2.errors import ErrorCodes

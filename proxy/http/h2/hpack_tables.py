@@ -1,7 +1,5 @@
 """The constants of HPACK (RFC 7541). Importing them from the ``hpack`` package would cost each proxy 0.5 MB."""
 
-from __future__ import annotations
-
 from typing import Final
 
 STATIC_TABLE: Final[list[tuple[bytes, ...]]] = [

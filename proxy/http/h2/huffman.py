@@ -4,8 +4,6 @@ Letters, digits and common punctuation have codes of up to eight bits, so the ne
 symbol. Longer codes are rare, and are found by binary search.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from itertools import accumulate
 from typing import Final

@@ -1,7 +1,5 @@
 """Detects a connection's HTTP version from its first bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

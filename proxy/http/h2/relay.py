@@ -4,8 +4,6 @@ Received bytes are acknowledged to their sender only once they have been forward
 flow-control window in each direction.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

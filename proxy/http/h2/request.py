@@ -1,7 +1,5 @@
 """HTTP/2 requests: one pass validates a field list (RFC 9113, section 8.3.1) and builds the head that filters see."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from proxy.http.counters import METHODS

@@ -3,8 +3,6 @@
 Sources: RFC 9113, section 8; gRPC over HTTP/2 for the status mapping.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.http.h2.fields import FieldList, Pair

@@ -1,7 +1,5 @@
 """Streams of an HTTP/2 connection and their flow-control windows (RFC 9113, sections 5.1 and 5.2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from h2.errors import ErrorCodes

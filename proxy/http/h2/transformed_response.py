@@ -4,8 +4,6 @@ The input waits in the exchange's ``to_client``, unacknowledged, so flow control
 A piece is transformed only when the output of the previous one has been sent.
 """
 
-from __future__ import annotations
-
 from proxy.http.body import BodyTransform
 from proxy.http.h2.exchange import Part, StreamExchange, StreamPeer, pump
 

@@ -1,7 +1,5 @@
 """Upstream HTTP/2 connections, on which requests are sent to the app or to an instance. Clients may share one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import monotonic
 from typing import Final

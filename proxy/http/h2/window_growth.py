@@ -4,8 +4,6 @@ A stream carries at most one window for each round trip. Its window doubles whil
 that depends on the round-trip time, as far as the memory budget allows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from proxy.http.h2.core import Http2Core

@@ -1,7 +1,5 @@
 """The kinds of configuration entries. Every list of kinds in Lictor is derived from `KINDS`."""
 
-from __future__ import annotations
-
 from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
 from raftstate.entries.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE

@@ -1,7 +1,5 @@
 """``acme-certificate``: a gateway certificate that the servers order and renew automatically."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """``DNS`` of an ``acme-certificate``: how the records of DNS-01 challenges are published."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 

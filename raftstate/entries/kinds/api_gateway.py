@@ -1,7 +1,5 @@
 """``api-gateway``: the listeners on which a gateway accepts ingress traffic."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import msgspec

@@ -1,7 +1,5 @@
 """``inline-certificate`` and ``file-system-certificate``: the certificates that gateway listeners serve."""
 
-from __future__ import annotations
-
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, Problems
 

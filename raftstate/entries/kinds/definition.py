@@ -1,7 +1,5 @@
 """The definition of a kind of configuration entry: everything that the rest of Lictor knows about it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """``exported-services``: the services that each peer may discover and call."""
 
-from __future__ import annotations
-
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.model.rows.peering import ROUTING_FIELD, peer_name_problem

@@ -1,7 +1,5 @@
 """``http-route``: routes requests from gateway listeners to services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``ingress-gateway``: Consul's older way to configure a gateway's listeners and the services behind them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

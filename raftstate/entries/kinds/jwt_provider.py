@@ -3,8 +3,6 @@
 Source: Consul's page on the jwt-provider configuration entry.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -4,8 +4,6 @@ Except for request normalization, ``MeshDestinationsOnly``, ``ECDHCurves``, ``Dr
 only values that match the sidecars' fixed behavior are accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``proxy-defaults``: defaults for all services, which each service can override."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

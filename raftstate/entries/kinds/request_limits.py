@@ -4,8 +4,6 @@ The entry is named after the service or gateway, whose instances share each limi
 per-instance limits are in ``RateLimits`` of service-defaults, as in Consul.
 """
 
-from __future__ import annotations
-
 from raftstate.entries.http_validation import TOKEN
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.service_router import RequestSelector

@@ -3,8 +3,6 @@
 ``Until`` is stored as a timestamp. If the user gives a duration, it is added to the time of the write.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind

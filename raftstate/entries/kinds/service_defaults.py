@@ -1,7 +1,5 @@
 """``service-defaults``: a service's protocol, limits and timeouts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
 

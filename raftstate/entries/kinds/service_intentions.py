@@ -7,8 +7,6 @@ apply whatever an older release accepted.
 Source: Consul's page on the service-intentions configuration entry.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.entries.http_validation import METHODS, warn_about_duplicate_methods

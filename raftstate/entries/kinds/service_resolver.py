@@ -1,7 +1,5 @@
 """``service-resolver``: subsets of a service's instances, redirects, failover and load balancing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """``service-router``: routes HTTP requests to services by path, method, header and query."""
 
-from __future__ import annotations
-
 from raftstate.entries.http_validation import (
     retry_problems,
     rewrite_path_problems,

@@ -1,7 +1,5 @@
 """``service-splitter``: splits a service's traffic by weight."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.entries.http_validation import TOKEN

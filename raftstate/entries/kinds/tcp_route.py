@@ -1,7 +1,5 @@
 """``tcp-route``: routes connections from a gateway listener to a service."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``terminating-gateway``: the external services that an egress gateway forwards to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 ``lictor apply``, ``lictor config write`` and the web UI all show these. A warning never rejects a write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 

@@ -4,8 +4,6 @@ References are found from a kind's definition: services by its ``destination_fie
 schema. A missing subset needs no warning, because compiling the discovery chain rejects it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from string import digits

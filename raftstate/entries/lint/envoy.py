@@ -3,8 +3,6 @@
 See `raftstate.entries.lint.unreliable_rules` for those that concern the built-in proxy too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The answers are conservative. A relation that cannot be proved is not reported, 
 expressions.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """Gateway routes whose kind conflicts with the protocol of their service."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftstate.entries.compiler import DEFAULTS, GLOBAL

@@ -1,7 +1,5 @@
 """Gateway routes that get no traffic: their parent or hostname is not served, or another rule takes precedence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Unreachable rules in lists where the first match wins: a router's routes and an intention's permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from raftstate.entries.kinds.service_intentions import IntentionsEntry, PermissionSchema

@@ -3,8 +3,6 @@
 Their author is warned whichever proxy runs, because a sidecar can be replaced without another write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

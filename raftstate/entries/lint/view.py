@@ -1,7 +1,5 @@
 """The part of a cluster's state that warnings are computed from."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property

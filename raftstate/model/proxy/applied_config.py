@@ -1,7 +1,5 @@
 """The part of a sidecar's configuration that tests wait for, after they have changed it."""
 
-from __future__ import annotations
-
 from raftstate.model.proxy.request_tests import RequestTests
 from raftstate.model.rows.intention import Intention
 from raftstate.model.wire import Wire

@@ -3,8 +3,6 @@
 Each attempt is a call here. So a retry hides no failure, and an instance that cannot be reached has figures too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The setting for the source address at which an app sees the calls that its sidecar delivers."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 CALLER_ADDRESS_KEY = "caller_address"

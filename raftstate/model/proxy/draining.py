@@ -1,7 +1,5 @@
 """How long the calls of an instance that has left may continue, and which are still open."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The ``envoy_`` keys of a proxy's ``Config``: those that Lictor applies, and those that it ignores. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from raftstate.model.proxy.settings import settings_of

@@ -1,7 +1,5 @@
 """Paths that a sidecar serves without mTLS, for health checks and monitoring: Consul's ``Expose``."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 PATHS_MAX = 32

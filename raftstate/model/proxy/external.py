@@ -1,7 +1,5 @@
 """External services, in the form that a terminating gateway needs to forward connections and requests to them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """The settings of external authorization, in the form that sidecars receive."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.intention import DENY, WILDCARD, Intention
 from raftstate.model.values.address import host_port
 from raftstate.model.wire import Wire

@@ -1,7 +1,5 @@
 """The settings of an ingress gateway's optional filters, in the form that gateways receive."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 GRPC_WEB = "grpc-web"

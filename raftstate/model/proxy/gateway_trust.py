@@ -3,8 +3,6 @@
 An agent derives each sidecar's ``CallerTrust`` from them. A *claim header* passes a verified JWT claim to an app.
 """
 
-from __future__ import annotations
-
 from raftstate.model.proxy.sidecar import TrustedGateway
 from raftstate.model.wire import Wire
 

@@ -4,8 +4,6 @@ Each agent tells its proxies which nodes are on the other side. A proxy then pas
 instances on those nodes, and opens no new ones. Every connection has a caller, so that stops both directions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from raftstate.model.proxy.sidecar import Endpoint

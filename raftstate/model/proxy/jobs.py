@@ -1,7 +1,5 @@
 """What nodes and proxies report about their background jobs."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 FAILING_JOBS_MAX = 16

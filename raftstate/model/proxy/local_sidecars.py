@@ -1,7 +1,5 @@
 """The sidecars that are registered with an agent, as it lists them for a shared proxy."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.catalog import Upstream
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.model.wire import Wire

@@ -1,7 +1,5 @@
 """How proxies treat the paths and header names of incoming requests: Consul's ``RequestNormalization``."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 KEEP_UNCHANGED, REJECT_REQUEST = "KEEP_UNCHANGED", "REJECT_REQUEST"

@@ -3,8 +3,6 @@
 A *call* is an HTTP request or a TCP connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

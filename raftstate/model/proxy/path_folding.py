@@ -5,8 +5,6 @@ while new IDs keep appearing. So the evidence is the values that were used only 
 separately, so that ``/users/{any}/posts`` does not absorb ``/users/me/settings``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A pattern is a normalized and escaped path in which a placeholder stands for eac
 recorded as ``%7B``, so a path never looks like a pattern.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import unquote

@@ -3,8 +3,6 @@
 As much of the segment as possible stays, so that ``app.3f2a9c1b4d5e6f70.js`` does not stand for every file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

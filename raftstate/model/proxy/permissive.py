@@ -1,7 +1,5 @@
 """Permissive mTLS: what a sidecar that also accepts plaintext reports about the callers that still use it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.model.wire import Wire

@@ -8,8 +8,6 @@ are flattened, so none points to another.
 Times are in seconds, and 0 means unset. Source: Consul's discovery chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The protocol that configuration entries declare for a service. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 _SERVICE_DEFAULTS = "service-defaults"

@@ -4,8 +4,6 @@ The rules redirect some loopback addresses to the sidecar's outbound port, and t
 Without a matching rule such a connection is refused, and it never leaves the host.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 VERIFIED, MISSING, LOOP, UNVERIFIED = "verified", "missing", "loop", "unverified"

@@ -1,7 +1,5 @@
 """The callers that dial a redirected port of an app without mTLS, and that its sidecar therefore rejects. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

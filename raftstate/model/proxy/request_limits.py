@@ -1,7 +1,5 @@
 """Rate limits of sidecars and gateways, and the reports through which several proxies share one limit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

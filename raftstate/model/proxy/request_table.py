@@ -1,7 +1,5 @@
 """The recorded requests from one service to another, as sidecars, agents and servers keep them. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

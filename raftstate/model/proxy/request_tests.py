@@ -3,8 +3,6 @@
 Faults test how callers handle failures. Mirrored requests test how another service would respond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

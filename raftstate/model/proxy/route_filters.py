@@ -3,8 +3,6 @@
 Source: the HTTPRoute of Kubernetes' Gateway API.
 """
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 

@@ -1,7 +1,5 @@
 """The requests that an ingress gateway counts for each route, and that any proxy counts for each destination."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 

@@ -4,8 +4,6 @@ The registration's ``Config`` takes precedence over ``service-defaults``, which 
 ``proxy-defaults``. They are stored and sent as dictionaries, in which an unusable value counts as not set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NamedTuple, get_type_hints
 

@@ -4,8 +4,6 @@ Unchanged instances, routes, certificates and external services are recognized b
 thousands, the cost of an update is then roughly proportional to what changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import compress, count
 from operator import is_not

@@ -4,8 +4,6 @@ The agent stores these facts in the ``Definition`` of the sidecar's checks. So t
 status, and remain available while the sidecar or its agent is down.
 """
 
-from __future__ import annotations
-
 import shlex
 from enum import StrEnum
 from typing import Any

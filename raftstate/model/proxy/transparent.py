@@ -1,7 +1,5 @@
 """Transparent proxy: virtual addresses, and the settings with which a sidecar routes intercepted connections."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Stored ACL tokens, roles and policies. A token's secret is stored only hashed and encrypted."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Mapping
 from typing import Any, ClassVar

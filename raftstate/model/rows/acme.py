@@ -1,7 +1,5 @@
 """Gateway certificates issued through ACME (RFC 8555), with their challenges and accounts."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """The names of the checks that Lictor gives to an instance without one of its own; see `node.agent.app_checks`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 APP_CHECK = "App listening"

@@ -1,7 +1,5 @@
 """Auth methods, which exchange another system's JWT for an ACL token, and their binding rules."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Autopilot settings: dead server cleanup and server health."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

@@ -1,8 +1,6 @@
 """A canary rollout, which moves a service's calls to a new version step by step. `node.server.traffic.canary` runs
 it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import reduce
 from typing import Any, ClassVar, Final, Literal

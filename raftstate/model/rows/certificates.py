@@ -1,7 +1,5 @@
 """The mesh CA's data: roots, leaf certificates, revocations and configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

@@ -3,8 +3,6 @@
 The keys themselves are never in the replicated state, except encrypted to the recovery key.
 """
 
-from __future__ import annotations
-
 from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.model.wire import Row
 

@@ -1,7 +1,5 @@
 """The node settings that the cluster owns. `node.config.settings` declares and validates them."""
 
-from __future__ import annotations
-
 import zlib
 
 import msgspec

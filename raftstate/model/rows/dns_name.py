@@ -3,8 +3,6 @@
 Source: Consul's DNS reference, and RFC 2782.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The exporting cluster removes what is private. The importing cluster does the sa
 because it cannot rely on the other side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A private key that was stored in plain text."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 INTENTION = "intention"

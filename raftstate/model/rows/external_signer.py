@@ -1,7 +1,5 @@
 """Who signs the mesh's root, and the warning of the command and of the server when a restore changes that."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 _BY_HAND = "run `lictor ca csr`, have the request signed, and run `lictor ca install FILE`"

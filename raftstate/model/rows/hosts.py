@@ -5,8 +5,6 @@ serial numbers of its node and service certificates, and the accessor IDs of its
 revoked at once, and no list of them is needed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import uuid

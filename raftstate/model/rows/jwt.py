@@ -3,8 +3,6 @@
 Source: Consul's pages on the ``jwt-provider`` and ``service-intentions`` configuration entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Kubernetes Services and pods as the servers store them, and the routes that follow from them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Key/value entries and sessions, in the format of Consul's API."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Links: what a cluster stores about each of the datacenters that it is federated with."""
 
-from __future__ import annotations
-
 import re
 
 from raftstate.model.values.clusters import is_link_name

@@ -1,7 +1,5 @@
 """What the mesh trusts of the clusters that it is linked to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import ClassVar
 

@@ -5,8 +5,6 @@ cluster, and ``<route>`` is one of its instances or a service. Both are hashes, 
 not exposed on the wire. The SNI only selects the next hop: the two sidecars authenticate each other end to end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

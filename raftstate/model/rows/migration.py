@@ -1,7 +1,5 @@
 """A live migration from Consul. See `node.migration` for the design."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance

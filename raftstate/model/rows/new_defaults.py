@@ -8,8 +8,6 @@ The query ``config.new_defaults`` returns the recorded names, and each default's
 ``python -m cli.reference`` lists them in the manual. Add no more: each keeps two behaviors alive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Cluster peering: what a cluster stores about each peer, and the rows that it exports to them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """The ports of a service as a whole, which outlast its instances and their sidecars. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The named ports of a service, with the fields of Consul's multi-port services."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Prepared queries: stored lookups of a service's healthy instances, with an ID and an optional name."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ Source: Consul's "Prepared queries" page. The variables are ``name.full``, ``nam
 ``match(N)`` (group N of ``Regexp``, or the whole match for 0) and ``agent.segment``.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Any

@@ -1,7 +1,5 @@
 """The limits on a service's name and tags, and the feature level from which they are close to Consul's. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

@@ -4,8 +4,6 @@ Global objects are ACL policies, roles, non-local tokens, configuration entries 
 secondary datacenter the primary.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.model.wire import Row, Wire

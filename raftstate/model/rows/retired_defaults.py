@@ -5,8 +5,6 @@ Their names are still recorded, and ``NewDefaults`` may still hold them, but thi
 leaves the record alone: a node that disagrees only keeps the former behavior for its own proxies and requests.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 FILTER_ANY_ELEMENT = "filter-any-element"

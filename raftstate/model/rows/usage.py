@@ -1,7 +1,5 @@
 """The counts of ``lictor operator usage``."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.model.wire import Wire
 

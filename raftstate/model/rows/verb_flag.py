@@ -4,8 +4,6 @@
 and nothing that is not HTTP; a list of methods such as ``GET,POST`` permits requests with these methods.
 """
 
-from __future__ import annotations
-
 from raftstate.model.rows.intention import ALLOW, HTTPMatch, Permission
 
 L4_VERBS = ("tcp", "any")

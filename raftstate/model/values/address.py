@@ -1,7 +1,5 @@
 """Network addresses as text."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

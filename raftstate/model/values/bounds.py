@@ -4,8 +4,6 @@ Within them, later code can recurse over a value, and convert its numbers to flo
 valid where it becomes a float or text, so only the code that stores one rejects it.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whether a regular expression keeps its meaning in an engine that reads bytes, as Envoy's does. Pure."""
 
-from __future__ import annotations
-
 import re
 
 BEYOND_ASCII = re.compile(r"[^\x00-\x7e]|\\[pPC0-7]|\\x(?![0-6])|:\^?(?:ascii|cntrl):")

@@ -5,8 +5,6 @@ The name is never used for authorization: only the certificate identifies the ca
 fit a DNS label (RFC 1035: 63 letters and digits) and are not exposed on the wire.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -4,8 +4,6 @@ To Python and msgspec they are plain strings. `node.config.input.consul_json` pa
 through the functions here, so stored values are clean.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any
 

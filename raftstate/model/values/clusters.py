@@ -4,8 +4,6 @@ A *cluster* is a string: empty for the local cluster, ``dc2`` for a federated da
 Neither kind of name can contain a colon, and both are in lower case.
 """
 
-from __future__ import annotations
-
 import re
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")

@@ -3,8 +3,6 @@
 Source: Go's ``time.ParseDuration`` and ``Duration.String``. A bare number means nanoseconds.
 """
 
-from __future__ import annotations
-
 import re
 
 from raftstate.model.values.input_warnings import warn, warn_if_lenient

@@ -1,7 +1,5 @@
 """The key exchange groups of mesh TLS, from ``ECDHCurves`` in the ``mesh`` entry."""
 
-from __future__ import annotations
-
 from raftstate.model.wire import Wire
 
 POST_QUANTUM = "X25519MLKEM768"

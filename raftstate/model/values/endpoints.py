@@ -1,7 +1,5 @@
 """Reduces a request's path to its endpoint, so that requests for different objects can be compared."""
 
-from __future__ import annotations
-
 import re
 
 PATH_CHARS = 100

@@ -1,7 +1,5 @@
 """Equality of rows with free-form fields, in which `==` would miss a change between 1 and true, or 0 and false."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

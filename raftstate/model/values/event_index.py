@@ -1,7 +1,5 @@
 """The index of a list of user events. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

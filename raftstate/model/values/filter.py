@@ -12,12 +12,13 @@ That still allows seconds, so a caller can pause after each token and comparison
 Source: Consul's "Filtering" page and hashicorp/go-bexpr's description of its language.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from typing import Any, NamedTuple
+
+lazy import lark  # the parser costs about 3 MiB, and most agents never see a filter
+lazy from lark import LarkError
 
 from raftstate.model.values.regex import compile_regex
 
@@ -76,8 +77,6 @@ _GRAMMAR = r"""
 
 @cache
 def _parser() -> Any:
-    import lark  # imported late: the parser costs about 3 MiB, and most agents never see a filter
-
     return lark.Lark(_GRAMMAR, parser="lalr", maybe_placeholders=False)
 
 
@@ -149,8 +148,6 @@ def comparisons(expression: str) -> list[Comparison]:
 
 def patterns_in(expression: str) -> list[str]:
     """Return the regular expressions in an expression without compiling them; none if it is malformed."""
-    from lark import LarkError
-
     try:
         return [
             comparison.text
@@ -214,8 +211,6 @@ def compile_in_steps(
 
 
 def _parse(expression: str, length_max: int) -> Generator[None, None, Any]:
-    import lark
-
     if len(expression) > length_max:
         raise BadFilter(f"filter is longer than {length_max} characters")
     parser = _parser().parse_interactive(expression)

@@ -3,8 +3,6 @@
 Source: SPIFFE-ID standard, section 2; Consul's form ``spiffe://<trust-domain>/ns/<ns>/dc/<dc>/svc/<name>``.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote, unquote
 

@@ -4,8 +4,6 @@ Code that reads input calls `warn`. The entry point decides where warnings go: t
 returns them in a header and logs them. A warning never changes a result, and must not contain secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ A hostname that a third party controls can resolve to such an address. Calls to 
 checks therefore check each resolved address, then connect to that address without resolving the name again.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Container
 

@@ -3,8 +3,6 @@
 Most values are the same object in both, and those are skipped without running any Python bytecode.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import compress
 from operator import is_not

@@ -4,8 +4,6 @@ Metrics use the few *coarse* buckets of `LATENCY_BOUNDS_S`. A `Histogram` divide
 buckets, whose middle is within 7% of every latency in them.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The synthetic service name of a gateway listener: ``/GATEWAY/LISTENER``, which no real service can have."""
 
-from __future__ import annotations
-
 ACME_LISTENER = "acme"
 """The name of the listener that serves only ACME challenges. It has no routes."""
 

@@ -1,7 +1,5 @@
 """The one rule for the case of names: two *spellings* are the same name if they have the same key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 name_key: Callable[[str], str] = str.lower

@@ -1,7 +1,5 @@
 """Zero values, which clients compiled from Consul's types send even for fields that Lictor does not know. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

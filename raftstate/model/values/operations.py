@@ -1,7 +1,5 @@
 """Request IDs that name an *operation*: the writes of one command, which ``lictor undo`` reverts together. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import count

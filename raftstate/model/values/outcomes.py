@@ -1,7 +1,5 @@
 """How a number of calls ended: their errors and their latency. Pure."""
 
-from __future__ import annotations
-
 from raftstate.model.values.latency import NO_LATENCY, Histogram
 from raftstate.model.wire import Wire
 

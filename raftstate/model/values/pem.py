@@ -3,8 +3,6 @@
 Source: RFC 7468, whose section 2 allows any text between blocks.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterable, Iterator

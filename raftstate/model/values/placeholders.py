@@ -3,8 +3,6 @@
 ``$${`` is a literal ``${``. Only the expressions in Consul's documentation are supported; arithmetic is not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

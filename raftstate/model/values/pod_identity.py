@@ -4,8 +4,6 @@ Kubernetes' names have no underscores, so that character separates their parts. 
 used, because stored intentions and issued certificates have these names.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

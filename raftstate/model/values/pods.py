@@ -1,7 +1,5 @@
 """How Kubernetes pods and synced Services appear in the catalog and on ACL tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftstate.model.wire import Wire

@@ -1,7 +1,5 @@
 """What agents and commands share about ``/v1/mesh/simulate``: its response headers, and the IDs of its rows."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -3,8 +3,6 @@
 Pure, and linear in the length of the text.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 

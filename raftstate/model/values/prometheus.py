@@ -1,7 +1,5 @@
 """The lines of Prometheus's text format (exposition format 0.0.4). Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

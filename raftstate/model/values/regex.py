@@ -1,9 +1,9 @@
 """User-supplied regular expressions. RE2 matches them in time linear in the input."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
+
+lazy import re2  # it costs 3 MiB, and few configurations use patterns
 
 MEMORY_BYTES = 1 << 20
 SET_MEMORY_BYTES = 8 << 20
@@ -13,8 +13,6 @@ CACHED_SETS_MAX = 16
 
 def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
     """Compile a pattern. Raises ValueError with RE2's reason if it is invalid."""
-    import re2  # imported late: it costs 3 MiB, and few configurations use patterns
-
     options = re2.Options()
     options.max_mem = MEMORY_BYTES
     options.log_errors = False
@@ -29,8 +27,6 @@ def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
 @lru_cache(maxsize=CACHED_SETS_MAX)
 def compile_set(patterns: tuple[str, ...]) -> Any:
     """Compile patterns that match whole texts into one ``re2.Set``; None if one is invalid, or all are too large."""
-    import re2
-
     options = re2.Options()
     options.max_mem = SET_MEMORY_BYTES
     options.log_errors = False

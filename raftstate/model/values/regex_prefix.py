@@ -1,7 +1,5 @@
 """Finds the literal text with which all paths of a regular expression start. Pure."""
 
-from __future__ import annotations
-
 import re
 
 _LITERAL_START = re.compile(r"\^?((?:[\w/-](?![?*+{]))*)(.*)", re.ASCII | re.DOTALL)

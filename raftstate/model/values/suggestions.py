@@ -1,8 +1,7 @@
 """Spelling suggestions for misspelled names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
+lazy import difflib  # it costs 0.5 MiB, and most processes never need it
 
 CANDIDATES_MAX = 2000
 """The maximum number of names to compare with a misspelled one."""
@@ -10,8 +9,6 @@ CANDIDATES_MAX = 2000
 
 def most_similar(word: str, known: Iterable[str]) -> str:
     """Return the known name closest to ``word``, or an empty string if none is close."""
-    import difflib  # imported late: it costs 0.5 MiB, and most processes never need it
-
     return next(iter(difflib.get_close_matches(word, list(known), 1)), "")
 
 

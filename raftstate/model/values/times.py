@@ -1,7 +1,5 @@
 """RFC 3339 times, as they appear in user input and stored rows. Pure."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """TLS 1.2 cipher suites, by IANA name and OpenSSL name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 SUITES = {

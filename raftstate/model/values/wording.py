@@ -1,7 +1,5 @@
 """Wording that agents and diagnostics share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 LISTED_NAMES_MAX = 3

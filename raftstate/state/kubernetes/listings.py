@@ -1,7 +1,5 @@
 """The queries with which agents, catalog sync, setup and diagnoses read the tables."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.kubernetes import (
     KubernetesCluster,
     KubernetesService,

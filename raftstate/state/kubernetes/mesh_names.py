@@ -1,7 +1,5 @@
 """Presents a Service to the catalog's queries as a service, so that upstreams, gateways and DNS can name it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec import UNSET

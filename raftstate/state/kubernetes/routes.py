@@ -3,8 +3,6 @@
 An address and port without a route leaves the mesh, and behaves as it does without sidecars.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

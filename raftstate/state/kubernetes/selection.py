@@ -1,7 +1,5 @@
 """Which pods a Service selects, which ports their sidecars serve, and who owns a name or an address."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tables of Services and pods, and the commands that write them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """``lictor agent -dev`` as test harnesses run it: started with a configuration directory, stopped by a signal."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

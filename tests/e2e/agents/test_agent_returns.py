@@ -1,7 +1,5 @@
 """If an instance is deregistered while an agent is disconnected, calls to it are closed when the agent reconnects."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """After a power cut, a server, an agent, sidecars and gateways come back in any order, with ACLs on."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The tokens with which a client agent registers the services of its Consul configuration."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import AsyncIterator

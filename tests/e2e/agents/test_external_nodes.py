@@ -1,7 +1,5 @@
 """An external service registered in consul-esm style: DNS and callers see its health, whichever agent checks it."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """``?cached`` responses report their age in headers that stay accurate while the servers are unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node process starts, serves requests, shuts down gracefully and rejects unsafe settings."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

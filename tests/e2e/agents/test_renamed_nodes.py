@@ -1,7 +1,5 @@
 """Nodes restarted under new names keep their cluster membership, services and locks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What the clients of an agent see while it restarts, with a service manager and without one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

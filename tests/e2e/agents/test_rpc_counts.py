@@ -1,7 +1,5 @@
 """How many RPCs an operation costs a client agent, and what it leaves behind."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Settings on real agents: additions to a ``cluster.toml``, the cluster's values, an upgrade and a rollback."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What an agent serves at the instant at which it notifies its service manager. No test waits after that signal."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Claim headers and ``X-Forwarded-For`` count only when they come from a gateway, with real agents and proxies."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

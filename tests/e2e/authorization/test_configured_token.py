@@ -1,7 +1,5 @@
 """A token that a server's file names cannot be revoked, because that server would still accept it."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 

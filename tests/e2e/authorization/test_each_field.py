@@ -1,7 +1,5 @@
 """Wherever ``lictor intentions simulate`` passes a change of one leaf of an entry, real calls still succeed."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

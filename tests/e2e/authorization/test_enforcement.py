@@ -1,7 +1,5 @@
 """A command that narrows access says whether every proxy has applied the change."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

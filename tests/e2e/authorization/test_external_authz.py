@@ -1,7 +1,5 @@
 """External authorization: one server makes the same decisions through a Lictor sidecar and through Envoy."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

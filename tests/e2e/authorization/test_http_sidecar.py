@@ -1,7 +1,5 @@
 """HTTP through two sidecars: intentions authorize each request, and changing them aborts in-flight requests."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """JWT authentication through real sidecars, with a provider that rotates its keys."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Intentions learned from mixed traffic allow every observed call and nothing else."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """``lictor intentions learn`` takes an API's routes, does not guess without them, and works for a large plan."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import AsyncIterator

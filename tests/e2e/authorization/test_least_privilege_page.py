@@ -1,7 +1,5 @@
 """The commands of the page about least privilege print what it shows, and block no call on the way."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Changing permissions aborts newly denied requests within a second, and leaves the caller's other requests alone."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

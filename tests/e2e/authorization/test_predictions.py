@@ -3,8 +3,6 @@
 `tests/property/test_predictions.py` tries thousands of such changes in one process.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

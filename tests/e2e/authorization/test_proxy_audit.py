@@ -1,7 +1,5 @@
 """Sidecar audit mode: denied calls are allowed and counted, then rejected again when the mode is turned off."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """What a real sidecar records across changes of protocol and mode, and which requests belong to a period."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

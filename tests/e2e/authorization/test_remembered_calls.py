@@ -1,7 +1,5 @@
 """The servers remember calls through restarts, and a prediction says what it cannot know."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

@@ -1,7 +1,5 @@
 """With 1,000 open streams from 20 callers, revoking one caller closes only its streams."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

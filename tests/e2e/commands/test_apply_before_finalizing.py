@@ -1,7 +1,5 @@
 """Until an upgrade is finalized, ``apply`` and ``export`` use only what the previous release can store."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """``lictor apply`` and ``lictor export`` through an agent of a cluster with access control."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``lictor lock`` and ``lictor session`` on a cluster whose leader goes away."""
 
-from __future__ import annotations
-
 import base64
 import json
 import signal

@@ -1,7 +1,5 @@
 """The examples in the manual work against a real cluster."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``lictor apply`` and ``lictor kv import`` with many objects, through a client agent with ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """When Lictor stops a command, the programs that the command has started end too."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

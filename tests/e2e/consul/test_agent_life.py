@@ -1,7 +1,5 @@
 """Through generated edits, reloads, restarts and full disks, an agent has the services and checks of Consul's."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``enable_agent_tls_for_checks`` in a running agent."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The server is configured like the one that the Go client's tests start.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import json

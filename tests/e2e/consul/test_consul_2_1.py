@@ -1,7 +1,5 @@
 """The settings that Consul 2.1 added to its configuration entries, with real proxies."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

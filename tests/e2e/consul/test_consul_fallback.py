@@ -1,7 +1,5 @@
 """One datacenter moves to Lictor while another still runs real Consul, which ``CONSUL_PROGRAM`` names."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

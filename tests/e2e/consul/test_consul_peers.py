@@ -1,7 +1,5 @@
 """Consul's built-in proxy and Connect.Native apps, whose certificates have no instance id."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

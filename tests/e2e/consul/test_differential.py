@@ -1,7 +1,5 @@
 """Generated sequences get Consul's results, except for the deliberate differences."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Unmodified HAProxy load-balances across instances that it discovers through SRV records."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An agent's watch gets each event that is fired after the agent's start, once."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Unmodified npm consul, HAProxy and Prometheus keep working while a real cluster loses its leader."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Unmodified Patroni elects a PostgreSQL leader with Lictor's sessions and keys during a Lictor leader failover."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import signal

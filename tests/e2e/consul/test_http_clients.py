@@ -1,7 +1,5 @@
 """Third-party clients against a real cluster while a server is killed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

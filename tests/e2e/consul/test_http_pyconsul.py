@@ -1,7 +1,5 @@
 """py-consul, unmodified, as a client of the API."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An import that starts after the cutover keeps what was written to Lictor since the first one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

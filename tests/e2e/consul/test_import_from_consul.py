@@ -1,7 +1,5 @@
 """``lictor import`` from a real Consul cluster with ACLs, while its data and the token's permissions change."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A live migration from real Consul that is refused, abandoned or interrupted."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Other programs get from Lictor what they got from Consul, except for the deliberate differences."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """No row of the tables of differences excuses a fault beside it, and generated sequences reach rare calls."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """py-consul's own tests, as published, against Lictor servers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

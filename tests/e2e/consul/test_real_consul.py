@@ -3,8 +3,6 @@
 Runs where ``CONSUL_PROGRAM`` names Consul's program; `.ci/full` installs one where it can.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

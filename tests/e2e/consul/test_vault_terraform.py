@@ -3,8 +3,6 @@
 Runs where ``VAULT_PROGRAM`` and ``TERRAFORM_PROGRAM`` name the programs; `.ci/full` installs them where it can.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 The routes come from the route table. One can block if its response has an index.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

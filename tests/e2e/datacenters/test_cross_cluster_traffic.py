@@ -1,7 +1,5 @@
 """Mesh calls between federated datacenters, with real agents and sidecars."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

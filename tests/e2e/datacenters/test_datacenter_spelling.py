@@ -1,7 +1,5 @@
 """Datacenter names are case-insensitive, as in Consul."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """DNS, WAN addresses, prepared queries and auto-join across federated datacenters."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

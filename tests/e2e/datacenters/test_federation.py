@@ -1,7 +1,5 @@
 """Reads and writes in another datacenter, through a server and through a client agent."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

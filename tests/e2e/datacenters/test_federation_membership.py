@@ -1,7 +1,5 @@
 """Joining and leaving a federation, and following changes of a datacenter's servers and node CA."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

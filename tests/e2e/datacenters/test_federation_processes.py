@@ -1,7 +1,5 @@
 """Federation as users start it: ``cluster up -datacenters``, and agents with Consul's flags."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

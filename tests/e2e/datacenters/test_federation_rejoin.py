@@ -1,7 +1,5 @@
 """Joins between datacenters that a removal has separated, after each side has changed the federation."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Snapshot restores in a federation: before and after joins, promotions and removals, and into rebuilt clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``lictor status`` and the metrics in a federation. Each advised command is taken from the remedy and run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

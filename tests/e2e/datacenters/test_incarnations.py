@@ -1,7 +1,5 @@
 """Linked clusters that are rebuilt, restored, rolled back or copied."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import AsyncExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """Linked clusters get every revocation, as changes. A limit is a finding on both sides, and never stops the roots."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import AsyncIterator

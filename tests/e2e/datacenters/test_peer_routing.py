@@ -1,7 +1,5 @@
 """What a peer's exported protocol, resolver and splitter mean for the calls of both kinds of proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Mesh calls between peers, with real agents and sidecars. Both clusters are named ``dc1``."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path

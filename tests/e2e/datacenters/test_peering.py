@@ -1,7 +1,5 @@
 """Cluster peering between whole nodes: establishing, exports, reads, outages and deletion."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

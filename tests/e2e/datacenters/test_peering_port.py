@@ -1,7 +1,5 @@
 """The servers' separate port for peers."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

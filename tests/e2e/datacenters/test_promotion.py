@@ -1,7 +1,5 @@
 """Promotions while the primary is slow or failing, through whole nodes and real links."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Replication from the primary datacenter, through whole nodes and real links."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

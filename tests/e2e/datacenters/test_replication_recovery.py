@@ -1,7 +1,5 @@
 """Replication after a datacenter has lost some of its history, or has to compare all of its global objects."""
 
-from __future__ import annotations
-
 import shutil
 
 from node.multicluster.replication import source

@@ -1,7 +1,5 @@
 """Two datacenters that `lictor setup` has made."""
 
-from __future__ import annotations
-
 import socketserver
 from pathlib import Path
 

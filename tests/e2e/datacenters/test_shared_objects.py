@@ -1,7 +1,5 @@
 """Previews, warnings and diagnoses cover every datacenter that shares the intentions and configuration entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

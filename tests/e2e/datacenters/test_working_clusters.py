@@ -1,7 +1,5 @@
 """Whether a linked cluster counts as working, which lets proxies retire its callers with expired certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import AsyncExitStack

@@ -3,8 +3,6 @@
 Advice that needs a cluster of processes is tested in ``test_advice_cluster.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

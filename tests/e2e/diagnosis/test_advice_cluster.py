@@ -1,7 +1,5 @@
 """The advice of ``lictor status`` and ``lictor why`` that needs a cluster of processes, or Envoy."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

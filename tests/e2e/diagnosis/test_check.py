@@ -1,7 +1,5 @@
 """``lictor check`` before an installation, and on a cluster with two agents."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The advice for a deleted DNS token repairs a server that ``lictor setup`` manages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

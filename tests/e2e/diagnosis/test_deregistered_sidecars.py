@@ -1,7 +1,5 @@
 """``status`` names a sidecar that still makes calls after its instance was deregistered."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.envoy.sidecars import ENVOY, LICTOR, allow, call, echo, stand, upstream

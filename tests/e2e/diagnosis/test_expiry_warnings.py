@@ -1,7 +1,5 @@
 """``lictor status`` warns before a credential that is in use expires."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

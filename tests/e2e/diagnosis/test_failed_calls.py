@@ -1,7 +1,5 @@
 """``status`` reports calls that used to succeed, however they fail, but not what has always looked like that."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

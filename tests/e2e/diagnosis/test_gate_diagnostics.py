@@ -1,7 +1,5 @@
 """``status`` and ``why`` when a gate on the path, not the application, rejects calls that used to succeed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """``why``, ``status``, ``tap``, ``top`` and ``logs`` at real gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Every declared job is made to raise, in running clusters with sidecars and gateways."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``status`` and ``why`` when a proxy reaches a limit, and their agreement on what is a problem."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import sys

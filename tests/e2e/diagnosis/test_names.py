@@ -1,7 +1,5 @@
 """Commands name the services and entries that differ only in case, and IDs that are stored as services' names."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

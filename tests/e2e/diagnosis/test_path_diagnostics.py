@@ -1,7 +1,5 @@
 """``status`` and ``why`` when the routing entries, the application or its process break a working path."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import AsyncIterator

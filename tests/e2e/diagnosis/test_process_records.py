@@ -1,7 +1,5 @@
 """Processes that no supervisor has started are reported too, and a server learns of its expulsion."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """`status`, `check` and `setup` report what an agent says about itself. Real processes, without systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """``lictor status`` names the hosts with faults that fail no call in the mesh yet."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from functools import partial

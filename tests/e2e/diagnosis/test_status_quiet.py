@@ -1,7 +1,5 @@
 """A mesh with constant traffic goes through ordinary operations in random order: ``status -check`` never fails."""
 
-from __future__ import annotations
-
 import random
 import socket
 import sys

@@ -1,7 +1,5 @@
 """More random breakages, as in `test_status_verified`: transparent mode, Envoy, peers, clocks and tokens."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

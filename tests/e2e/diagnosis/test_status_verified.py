@@ -1,7 +1,5 @@
 """A working mesh is broken by random changes: the first finding names the object, and its advice repairs it."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """``status`` and ``why`` for streamed responses, CORS preflights, and rejections that follow a change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

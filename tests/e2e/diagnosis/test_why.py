@@ -1,7 +1,5 @@
 """``lictor why`` on real failures: the first line and the exit code identify the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import shlex

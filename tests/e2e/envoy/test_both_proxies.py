@@ -3,8 +3,6 @@
 A deliberate difference is written with `differs`, and listed in docs/reference/envoy-differences.md.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Real Envoy sidecars configured by xDS on a real cluster, alone and mixed with Lictor sidecars."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import ssl

@@ -1,7 +1,5 @@
 """Envoy sidecars as callers and destinations across a federation and a peering, directly and through gateways."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

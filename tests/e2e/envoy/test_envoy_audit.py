@@ -1,7 +1,5 @@
 """Calls denied by intentions at an Envoy: audit mode allows them, and traffic reports include them in either mode."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An Envoy's outbound calls to a revoked instance are closed, and other calls are unaffected."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

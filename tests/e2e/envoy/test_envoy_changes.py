@@ -1,7 +1,5 @@
 """Envoy configuration changes under load: a resource is removed only after nothing references it."""
 
-from __future__ import annotations
-
 import base64
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A calling Envoy fails over from a dead application, and not from one whose errors are on a single URL."""
 
-from __future__ import annotations
-
 import contextlib
 from http.server import ThreadingHTTPServer
 

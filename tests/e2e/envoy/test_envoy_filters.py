@@ -1,7 +1,5 @@
 """Envoy's inbound HTTP filters: forged headers and trailers, and requests sent while intentions change."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

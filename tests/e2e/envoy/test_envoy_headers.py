@@ -1,7 +1,5 @@
 """Envoy's control headers: callers cannot use them to change its behaviour, and apps never receive them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import time

@@ -1,7 +1,5 @@
 """HTTP/1.1 through two Envoys: requests and responses that a Lictor sidecar forwards are forwarded too."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

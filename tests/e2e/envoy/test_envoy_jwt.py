@@ -1,7 +1,5 @@
 """A JWT provider behaves the same with Envoy as with a Lictor sidecar."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

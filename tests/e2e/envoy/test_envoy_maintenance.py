@@ -1,7 +1,5 @@
 """The maintenance mode of a draining Envoy must not outlive that Envoy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

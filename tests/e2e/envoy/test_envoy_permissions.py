@@ -4,8 +4,6 @@ The tests also run the Envoy in ``ENVOY_LOWEST_PROGRAM``, where `.ci/full` insta
 third Envoy uses the first release's bootstrap, which makes it reject some permissions.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`lictor connect envoy -sidecar-for` applies the sidecar's existing registration and configuration to Envoy."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """In-flight requests through an Envoy are aborted when their authorization is revoked; others are unaffected."""
 
-from __future__ import annotations
-
 from http.server import ThreadingHTTPServer
 
 import pytest

@@ -1,7 +1,5 @@
 """TLS session resumption in both directions with a real, statically configured Envoy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

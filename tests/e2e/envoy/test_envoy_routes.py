@@ -1,7 +1,5 @@
 """A route matches the same requests in Envoy as in a Lictor sidecar."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

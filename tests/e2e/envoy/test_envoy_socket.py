@@ -1,7 +1,5 @@
 """An Envoy that ``lictor connect envoy`` runs gets its configuration through the agent's Unix socket."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

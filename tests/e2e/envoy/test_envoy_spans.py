@@ -1,7 +1,5 @@
 """Envoys send spans to the collector in ``proxy-defaults``, configured as in Consul's tracing documentation."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

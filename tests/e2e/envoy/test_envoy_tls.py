@@ -1,7 +1,5 @@
 """Envoy gets its configuration from an agent that requires TLS 1.3, or a client certificate."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

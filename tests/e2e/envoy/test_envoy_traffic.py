@@ -1,7 +1,5 @@
 """Envoy does not report the calls that it allows, so the callers' counters stand in for it."""
 
-from __future__ import annotations
-
 import socket
 import sys
 import time

@@ -1,7 +1,5 @@
 """Which connections a revocation closes at an Envoy and which stay open, for both kinds of caller."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

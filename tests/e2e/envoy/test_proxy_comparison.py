@@ -1,7 +1,5 @@
 """Fixed seeds of the comparison between the built-in proxy, Envoy and the manual's rules."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """No spelling of a denied path reaches an app: real servers read the paths that both proxies forward."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

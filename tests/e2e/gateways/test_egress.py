@@ -1,7 +1,5 @@
 """Egress: real programs reach external PostgreSQL, nginx and mail servers through two terminating gateways."""
 
-from __future__ import annotations
-
 import shutil
 import smtplib
 import socketserver

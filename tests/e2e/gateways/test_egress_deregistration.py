@@ -1,7 +1,5 @@
 """What happens to a terminating gateway's calls in flight when somebody else deregisters it."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import sys

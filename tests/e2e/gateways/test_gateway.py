@@ -1,7 +1,5 @@
 """Ingress traffic reaches services through a gateway according to its entry, its routes and the intentions."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

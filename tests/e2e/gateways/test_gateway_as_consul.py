@@ -4,8 +4,6 @@ The first test follows HashiCorp's tutorial for VMs ("Access services in your me
 Consul's own tests: two listeners, with intentions that allow one's service and deny the other's.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

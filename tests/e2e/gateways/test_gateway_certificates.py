@@ -1,7 +1,5 @@
 """Gateway certificates that need attention are reported where operators will see them."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

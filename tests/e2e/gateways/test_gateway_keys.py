@@ -1,7 +1,5 @@
 """A gateway certificate's private key is never exposed, and applying an exported entry preserves it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

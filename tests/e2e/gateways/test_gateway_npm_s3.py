@@ -3,8 +3,6 @@
 Runs where ``VERDACCIO_PROGRAM`` and ``MINIO_PROGRAM`` name the servers; `.ci/full` installs them where it can.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A gateway is replaced under load, as by ``systemctl reload``, and traces incoming requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress

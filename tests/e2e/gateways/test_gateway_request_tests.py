@@ -1,7 +1,5 @@
 """Fault injection and mirroring at an API gateway and for an external service, configured through an agent."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """An ingress gateway as Consul's users start it, with a service that one command exposes."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """Calls between federated datacenters through mesh gateways, with real agents and proxies."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """A gateway under a service manager: the result of ``ExecReload``, and its ports in a crash loop."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

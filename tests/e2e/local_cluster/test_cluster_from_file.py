@@ -1,7 +1,5 @@
 """``lictor cluster up -config`` runs a whole mesh, and the other commands cover its services and gateways."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

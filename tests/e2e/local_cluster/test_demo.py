@@ -1,7 +1,5 @@
 """The README's first command, run by an unprivileged user in a fresh clone, and an interrupted demo."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

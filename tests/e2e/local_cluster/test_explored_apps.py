@@ -3,8 +3,6 @@
 ``LICTOR_EXPLORATIONS=20 pytest tests/e2e/local_cluster/test_explored_apps.py`` explores each of them 20 times.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The pytest plugin in a user's project: the examples, a failure's report, and what is left afterwards."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The tutorial's commands, typed as written into the shell of an ordinary user, print what the page shows."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

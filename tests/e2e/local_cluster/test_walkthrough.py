@@ -1,7 +1,5 @@
 """The walkthrough, typed line by line, with compiled Go programs and with Python ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

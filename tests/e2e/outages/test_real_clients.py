@@ -4,8 +4,6 @@ Both sides have the same outage at the same time. ``pytest -s`` prints the table
 current Envoy, so its built-in proxy stands in there.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

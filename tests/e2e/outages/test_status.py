@@ -1,7 +1,5 @@
 """``lictor status`` reports what a disaster leaves behind."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

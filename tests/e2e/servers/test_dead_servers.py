@@ -1,7 +1,5 @@
 """Autopilot's early removal of a dead voter, and how it differs from an operator's removal."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

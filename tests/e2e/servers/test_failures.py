@@ -1,7 +1,5 @@
 """Server failures must not lose acknowledged writes or break calls between sidecars."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Requests through a follower that applies nothing, but still responds. The simulation has real slow disks."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Large results on their way from a server to an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

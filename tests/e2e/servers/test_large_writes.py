@@ -1,7 +1,5 @@
 """Large writes take turns, whether they arrive over HTTP or RPC."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

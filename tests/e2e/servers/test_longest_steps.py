@@ -5,8 +5,6 @@ by their names, and a write's body from the ACL matrix. A *step* is one callback
 CPU time of its thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

@@ -1,7 +1,5 @@
 """Servers that lose their disks: the cluster keeps its state, or reports how to recover."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """A cluster that grew from one server, whose hosts are then emptied, rolled back, moved, copied and replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A client agent with a Consul configuration moves to another cluster when its operator says so, and only then."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Cluster backups: saved and restored through any node, and rejected by the wrong cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

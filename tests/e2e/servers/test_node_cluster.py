@@ -1,7 +1,5 @@
 """Backend guarantees, with three servers and agents on one event loop over real TLS and disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Servers and agents that exit, pause or are partitioned: no write is lost and no healthy node is marked dead."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Operator actions on a real cluster: adding and removing servers, leadership transfer and dead server cleanup."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A server with damaged or lost Raft data recovers from its peers, and its vote is never counted twice."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

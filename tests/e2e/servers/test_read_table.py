@@ -1,7 +1,5 @@
 """Every source of a read, with every consistency mode: plain, blocking, under ACLs, and during an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import uuid

@@ -1,7 +1,5 @@
 """A dead server that was removed from the catalog still counts towards the Raft quorum."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.datacenters.status import lictor, problems

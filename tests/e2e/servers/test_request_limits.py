@@ -1,7 +1,5 @@
 """Configured rate limits, and what operators see of an overload."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

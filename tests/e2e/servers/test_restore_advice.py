@@ -1,7 +1,5 @@
 """After a recovery or an earlier restore, ``snapshot restore`` tells lost writes from the operator's own changes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

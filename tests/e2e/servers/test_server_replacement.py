@@ -1,7 +1,5 @@
 """All three servers are replaced with the manual's commands, the first one first, under writes and calls."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

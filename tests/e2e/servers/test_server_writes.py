@@ -1,7 +1,5 @@
 """A write has the same outcome at every node, and is applied once, even across an election."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Stall notices between real servers, over TLS. `tests/simulation/test_stalls.py` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A host follows only its own cluster, or one that an operator has recovered from it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

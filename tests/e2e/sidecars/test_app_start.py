@@ -1,7 +1,5 @@
 """Each kind of sidecar, with an application that starts after it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Each kind of sidecar, with an application that has no check, and that stops."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """An instance that leaves finishes its calls, and only a denial cuts them, with both kinds of sidecar."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Sessions whose certificates expire: they outlast an outage of the CA, but not a peer's failure to renew."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

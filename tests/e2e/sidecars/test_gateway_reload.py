@@ -1,7 +1,5 @@
 """A reload of a gateway with workers serves the connections that still wait on its listeners."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

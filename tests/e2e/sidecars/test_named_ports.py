@@ -1,7 +1,5 @@
 """One sidecar serves an HTTP, a gRPC and a TCP port, each with its own protocol and intentions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Unmodified programs through two sidecars: curl, redis-cli, psql."""
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

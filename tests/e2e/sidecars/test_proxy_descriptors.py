@@ -1,7 +1,5 @@
 """A sidecar out of file descriptors: connections wait or fail, and the failures are not attributed to peers."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Races in the proxy: abandoned attempts, stalled peers, and changes in the middle of a handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

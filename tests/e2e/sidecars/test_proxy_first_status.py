@@ -1,7 +1,5 @@
 """The calling sidecar reads the first HTTP/1 status on a TCP connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.sidecars.agentless import Mesh, naming

@@ -1,7 +1,5 @@
 """Peers that do not speak mux, and the admin endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

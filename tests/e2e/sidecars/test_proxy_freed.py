@@ -2,8 +2,6 @@
 a sidecar, so cycles would accumulate megabytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """Calls and sessions leak no memory in a sidecar, and buffering for slow readers is bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """Calls that an instance cannot accept are retried on another instance, or fail."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

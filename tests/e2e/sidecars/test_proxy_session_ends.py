@@ -1,7 +1,5 @@
 """Sessions between sidecars that end while they are being established."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """On a distant path, calls get sessions of their own, within limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The sidecar's data plane end to end on loopback: two or more sidecars, real TLS, real apps."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Calls leave a path that stops delivering packets, and the calls in flight on it survive."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

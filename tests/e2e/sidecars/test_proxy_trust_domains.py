@@ -1,7 +1,5 @@
 """A sidecar that trusts other clusters: each may issue only its own identities, and a peer needs an intention."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A pod's sidecar serves ports that nothing declares, under the same intentions as the others."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from msgspec.structs import replace

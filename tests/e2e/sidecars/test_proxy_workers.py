@@ -1,7 +1,5 @@
 """A sidecar made of worker processes: they share ports, one configuration, and are replaced when they die."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

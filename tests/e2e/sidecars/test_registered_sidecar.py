@@ -1,7 +1,5 @@
 """`lictor connect -sidecar-for` runs a sidecar that another client registered through Consul's API."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``lictor connect -all`` with 20 services, on a host that `lictor setup join` has set up."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

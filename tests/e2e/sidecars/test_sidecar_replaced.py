@@ -1,7 +1,5 @@
 """A sidecar is replaced and restarted under load: no call is rejected, and open connections survive."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

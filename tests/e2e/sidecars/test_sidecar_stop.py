@@ -1,7 +1,5 @@
 """Stopping a sidecar: no inbound call is lost, and the app's outbound calls work until it exits."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

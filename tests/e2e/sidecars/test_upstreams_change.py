@@ -1,7 +1,5 @@
 """A running sidecar's upstreams and addresses follow its registration without closing open connections."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Who gets the transparent calls to a name that is registered in two spellings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

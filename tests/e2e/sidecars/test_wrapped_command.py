@@ -1,7 +1,5 @@
 """A command that Lictor wraps has its own standard streams, signals and exit status."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

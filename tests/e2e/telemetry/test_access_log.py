@@ -1,7 +1,5 @@
 """Access log rotation and span export at shutdown, with real sidecar processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The audit log of a primary datacenter, whose three servers are processes, and of a secondary."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

@@ -1,7 +1,5 @@
 """``AccessLogs`` in ``proxy-defaults`` turns the built-in proxies' log on and off while they run."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What Consul's dashboards, alerts and collectors get from a cluster of processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

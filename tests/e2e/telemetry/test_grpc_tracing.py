@@ -1,7 +1,5 @@
 """Traces through sidecars for gRPC and plain HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``lictor history`` and ``lictor undo`` on real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hashlib

@@ -1,7 +1,5 @@
 """With ``log_json``, everything that an agent prints is JSON."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The signal, the output and the syslog tag that operators' scripts and filters for Consul rely on."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """An agent and sidecars that cannot write logs or output: a full disk, a deleted directory, an unread pipe."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

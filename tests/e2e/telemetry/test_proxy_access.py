@@ -1,7 +1,5 @@
 """The access log and trace spans, neither of which may block a call."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The Prometheus metrics page passes Prometheus' own linter, and no admin endpoint exposes secrets."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

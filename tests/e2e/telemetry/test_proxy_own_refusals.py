@@ -1,7 +1,5 @@
 """The caller's sidecar reports the calls that it rejects, since they never reach the destination's sidecar."""
 
-from __future__ import annotations
-
 import contextlib
 
 import msgspec

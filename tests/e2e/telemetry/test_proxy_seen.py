@@ -1,7 +1,5 @@
 """A sidecar's metrics for calls between two services, and the sessions that it opens in advance."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest import mock

@@ -1,7 +1,5 @@
 """Tracing through sidecars: each adds a span between the caller's and the app's, for every HTTP version."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

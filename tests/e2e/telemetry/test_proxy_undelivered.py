@@ -1,7 +1,5 @@
 """The caller's sidecar counts the requests that are lost on the way to the destination's sidecar, each once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What `status` says of the versions that an ended rollout leaves without calls."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

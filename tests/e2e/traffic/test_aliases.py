@@ -1,7 +1,5 @@
 """The aliases that an agent resolves for a transparent proxy lead to the instances that were named."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import socket

@@ -1,7 +1,5 @@
 """Canary rollouts with the CLI, real agents, two calling sidecars and a gateway."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

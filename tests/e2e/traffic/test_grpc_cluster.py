@@ -1,7 +1,5 @@
 """gRPC through a real cluster: config entry changes and revoked methods apply at sidecars immediately."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

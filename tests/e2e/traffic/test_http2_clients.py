@@ -3,8 +3,6 @@ cover what grpcio does not: Huffman coding, dynamic tables, many headers, HEAD, 
 hundreds of concurrent streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """gRPC through two sidecars with real grpcio at both ends, and raw HTTP/2 for what grpcio would never send."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

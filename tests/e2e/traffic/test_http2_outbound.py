@@ -1,7 +1,5 @@
 """Outbound gRPC through a sidecar: each call is routed, split, balanced and retried, with real grpcio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

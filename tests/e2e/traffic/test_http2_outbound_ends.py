@@ -1,7 +1,5 @@
 """HTTP/2 upstreams whose instances drain, deregister, fail or do not exist."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """HTTP upstreams: each request is load-balanced separately, and retried only when that is safe."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

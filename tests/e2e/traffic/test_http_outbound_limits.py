@@ -1,7 +1,5 @@
 """Limits of an HTTP upstream: requests queue for a connection, time out, or are rejected."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Traffic management end to end: the CLI, real agents and sidecars, and plain HTTP clients."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import time

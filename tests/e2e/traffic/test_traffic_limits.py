@@ -1,7 +1,5 @@
 """Timeouts and limits from a service's config entries: requests, WebSockets, connections and outlier ejection."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """Plans in real sidecars: requests are routed, split, resolved, retried and rewritten; changes drop nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

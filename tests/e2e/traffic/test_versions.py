@@ -1,7 +1,5 @@
 """Two versions of a service behind two sidecars and a gateway: sticky splits, and the figures of each version."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -2,8 +2,6 @@
 revocation on every node.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Hosts join with certificates that the real Consul has issued, with ``auto_encrypt``, or on a trusted network."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

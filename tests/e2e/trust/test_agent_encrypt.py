@@ -3,8 +3,6 @@
 Without a secret, an agent can join only a development server on loopback.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPConnection

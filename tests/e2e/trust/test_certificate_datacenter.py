@@ -1,7 +1,5 @@
 """A server whose certificate names another datacenter keeps working, and reports why it cannot federate."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

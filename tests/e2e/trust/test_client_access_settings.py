@@ -1,7 +1,5 @@
 """A client agent whose access settings are more permissive than those of its servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Key rotation, encrypted backups and disaster recovery, with the CLI and whole nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """`lictor services add` runs several times at once on one host, as from a parallel deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Agent tokens that come from a Consul configuration file."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import uuid

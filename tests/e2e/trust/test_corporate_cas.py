@@ -1,7 +1,5 @@
 """A table of CAs, each with its own habits. Under each, calls pass through sidecars, Envoy and a gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Servers that verify certificates admit neither a client agent nor a datacenter that has only ``encrypt``."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An external CA signs the mesh's root: OpenSSL by hand, and a real Vault."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """A cluster that was bootstrapped while its clock was days ahead has a root that is not valid yet."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """HTTPS certificates from the node CA: any server signs them, and nodes renew their own."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import socket

@@ -1,7 +1,5 @@
 """Each kind of request to another organization's servers reaches the proxy in ``HTTPS_PROXY``."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

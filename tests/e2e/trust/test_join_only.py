@@ -1,7 +1,5 @@
 """``lictor agent -join-only`` on a host whose ports Consul's agent still has."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

@@ -1,7 +1,5 @@
 """What the commands say while a leaked node CA is being replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

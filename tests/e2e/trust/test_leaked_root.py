@@ -1,7 +1,5 @@
 """`lictor ca rotate -leaked` ends the trust in all older roots, and says so only when it has."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

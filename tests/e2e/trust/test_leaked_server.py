@@ -1,7 +1,5 @@
 """Runs the manual's procedure for a leaked server, and then tries each secret from that server's disk."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import socketserver

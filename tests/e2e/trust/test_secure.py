@@ -1,7 +1,5 @@
 """``lictor secure`` in a cluster that 0.14.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

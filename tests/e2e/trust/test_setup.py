@@ -1,7 +1,5 @@
 """`lictor setup`, `services add` and `expel` with real processes, without systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import socketserver

@@ -1,7 +1,5 @@
 """The feature level of a cluster in which one server responds like the previous release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Client agents and sidecars of the previous release, together with current sidecars and the current CLI."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A rolling upgrade of the servers from the previous release, under writes; afterwards old servers cannot rejoin."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """An upgraded cluster keeps its choice of a new default, and gets the retired defaults whatever it has chosen."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

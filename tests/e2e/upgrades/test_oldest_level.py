@@ -1,7 +1,5 @@
 """A leader raises old data to the oldest supported feature level before any other write."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Two peered clusters of the last release are upgraded one process at a time, while each calls the other."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Servers and client agents of release 0.13.0 are rejected by name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

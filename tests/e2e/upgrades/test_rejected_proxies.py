@@ -1,7 +1,5 @@
 """Proxies of release 0.10.0, which could misread their configuration, are rejected. Other mixtures keep denials."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

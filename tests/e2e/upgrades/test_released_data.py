@@ -1,7 +1,5 @@
 """The directories and the backup that each release has written open whole."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

@@ -5,8 +5,6 @@
 behind it; the cluster key that seals the authority's key; and `facts.json`, what the servers answered then.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """``pip install -U`` replaces the code under running processes, which must still reload and stop."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 Each agent is asked while it is empty, when it has objects of most kinds, and with a token that may read little.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

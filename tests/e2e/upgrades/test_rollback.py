@@ -1,7 +1,5 @@
 """An upgrade can be rolled back until it is finalized."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

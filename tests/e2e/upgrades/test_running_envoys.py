@@ -1,7 +1,5 @@
 """Proxies of the previous release keep serving while their agent is upgraded, and rolled back."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import threading

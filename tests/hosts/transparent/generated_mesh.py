@@ -1,7 +1,5 @@
 """The cluster, applications and seeds of the addressing tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

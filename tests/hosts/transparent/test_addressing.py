@@ -4,8 +4,6 @@ Each seed generates a mesh of real sidecars, and changes it several times. After
 transparent proxy calls every target in every way. ``LICTOR_SEEDS=1,2,3`` selects other seeds.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

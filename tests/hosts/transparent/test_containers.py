@@ -1,7 +1,5 @@
 """``lictor connect -container`` with rootless Podman, and ``-netns``."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sys

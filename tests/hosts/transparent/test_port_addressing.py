@@ -4,8 +4,6 @@ Calls run without a pause while instances come, go and are replaced under the sa
 change, they must also reach every port that an instance serves.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`lictor connect redirect-traffic` and `consul-cni`: what the kernel does with their rules, without a mesh."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``lictor connect -transparent``, run by unprivileged users with unmodified programs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

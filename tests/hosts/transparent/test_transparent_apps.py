@@ -1,7 +1,5 @@
 """Apps under ``lictor connect -transparent`` work as they do outside: refusals, addresses, users, tools and UDP."""
 
-from __future__ import annotations
-
 import os
 import pty
 import shlex

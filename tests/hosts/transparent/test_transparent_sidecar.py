@@ -1,7 +1,5 @@
 """A sidecar in transparent mode, with two workers and ACLs: on-demand upstreams, its resolver and egress control."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

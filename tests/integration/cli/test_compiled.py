@@ -1,7 +1,5 @@
 """Warnings about compiled modules that are out of date with their sources."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

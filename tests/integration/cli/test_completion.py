@@ -1,7 +1,5 @@
 """Shell completion of names."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

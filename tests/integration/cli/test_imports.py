@@ -1,7 +1,5 @@
 """Modules that commands must not import, since imports take most of a command's time."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

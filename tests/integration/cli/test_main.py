@@ -1,7 +1,5 @@
 """Top-level ``lictor`` help, completion, the web UI's address, and servers that are not agents."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The check, the mirror and the handover's snapshot, between a recording of Consul 1.15 and a real Lictor server."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The calls that proxies count reach a drain and a canary, through the agent and the server."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

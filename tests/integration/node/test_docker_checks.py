@@ -1,7 +1,5 @@
 """A Docker check is critical if Docker cannot run it. A script stands in for Docker's CLI."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

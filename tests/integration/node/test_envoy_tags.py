@@ -1,7 +1,5 @@
 """Envoy's own view of the bootstrap's tags: they label each form of a cluster's name, and rename no metric."""
 
-from __future__ import annotations
-
 import json
 import re
 import urllib.request

@@ -1,7 +1,5 @@
 """A command that gets the signals of its parent."""
 
-from __future__ import annotations
-
 import os
 import signal
 

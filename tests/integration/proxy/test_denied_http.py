@@ -1,7 +1,5 @@
 """A denied caller that has negotiated HTTP, as Envoy does, gets a 403 and never reaches the app."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """The relay between real clients and servers, without a mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """A new field of ``service-defaults`` needs only its declaration, and the code that acts on it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

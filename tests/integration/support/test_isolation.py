@@ -1,7 +1,5 @@
 """How tests are kept apart, tried on small projects that use this suite's ``conftest.py``."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

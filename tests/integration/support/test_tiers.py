@@ -1,7 +1,5 @@
 """The plugins of the test tiers and the gate, tried on a small project."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ python -m tests.property.transfers --seeds 500 --envoy      # with Envoy as one 
 python -m tests.property.transfers --seeds 1 --start 7 -v   # one seed, with its case and the proxies' log
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import secrets

@@ -3,8 +3,6 @@
 The generator stays within the limits that ``docs/reference/http-forwarding.md`` lists as deliberate differences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import zlib

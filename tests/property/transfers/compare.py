@@ -1,7 +1,5 @@
 """Runs a case directly and through the proxies, and describes the differences."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

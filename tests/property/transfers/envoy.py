@@ -3,8 +3,6 @@
 It serves each protocol on its own ports. What an agent would send as separate resources is inlined.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

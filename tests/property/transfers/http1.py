@@ -1,7 +1,5 @@
 """The client and the server for HTTP/1.x and for plain byte streams. They share no code with the proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

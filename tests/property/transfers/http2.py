@@ -1,7 +1,5 @@
 """The client and the server for HTTP/2. They share no code with the proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable

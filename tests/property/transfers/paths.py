@@ -1,7 +1,5 @@
 """The proxies between the client and the server of a case."""
 
-from __future__ import annotations
-
 import ssl
 import tempfile
 from collections.abc import AsyncIterator

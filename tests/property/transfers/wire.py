@@ -1,7 +1,5 @@
 """A TCP or TLS connection that reads and writes at a given pace, and tells a clean end from a reset."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

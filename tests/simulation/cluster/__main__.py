@@ -1,7 +1,5 @@
 """Simulate whole clusters: search for seeds that violate an invariant, or replay one."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -4,8 +4,6 @@ Each line of standard input has a planted bug or ``-``, and the arguments. Each 
 exit code and the command's output.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

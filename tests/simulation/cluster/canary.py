@@ -1,7 +1,5 @@
 """Bad versions are rolled out, and the leader dies before it has enough calls to decide."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import socket

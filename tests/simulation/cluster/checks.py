@@ -1,7 +1,5 @@
 """Liveness and diagnosis, as seen through the API and ``lictor status``."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.simulation.cluster import ttl_checks

@@ -1,7 +1,5 @@
 """Clients that write, read and lock through every node, and check safety with each response."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """Years without an operator, and clocks that are wrong by years. No seed draws these steps, which need `Setup`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 The servers then use indexes again that the agents have already seen. Each step follows the manual.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An instance is drained and then deregistered while it has a call."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The faults. Each is a context manager that affects one host, and leaves the others connected to each other."""
 
-from __future__ import annotations
-
 import errno
 import math
 import signal

@@ -1,7 +1,5 @@
 """Hosts follow the operator's latest recovery within 10 s of reaching it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

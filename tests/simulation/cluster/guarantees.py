@@ -1,7 +1,5 @@
 """Checks docs/concepts/cluster-and-failover.md, by deadlines that follow from the servers' speeds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

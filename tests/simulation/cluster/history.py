@@ -1,7 +1,5 @@
 """Plays a plan. This uses up the simulated operating system, so each history needs a process of its own."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """What happens to a client agent's host. Each event must end in the same way, however the agent was started."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A host: its power switch, its service manager, and ways to run commands and API requests on it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -1,7 +1,5 @@
 """The ways to install a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import importlib

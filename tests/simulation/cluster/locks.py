@@ -1,7 +1,5 @@
 """Locks whose holders go away: they stop renewing their session, or their host dies."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

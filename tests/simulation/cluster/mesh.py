@@ -1,7 +1,5 @@
 """Services with real sidecars: ``web`` calls ``api``, whose instances respond with their IDs."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import threading

@@ -3,8 +3,6 @@
 Each checks that nothing is lost, that the action still happens when it should, and that it is reported.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What operators do, following the manual. An operation does nothing where it does not apply."""
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

@@ -1,7 +1,5 @@
 """What waiting clients and the operator see while servers or hosts are away."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from functools import partial

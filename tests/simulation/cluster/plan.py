@@ -1,7 +1,5 @@
 """Generates a seed's cluster and its steps. Any subset of the steps is also a valid plan."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A *stamp* is an intention that applies to every proxy, but to no real call, and 
 policy therefore show which writes it has, and a running proxy that loses one has gone back.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager

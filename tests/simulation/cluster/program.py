@@ -1,7 +1,5 @@
 """Loads Lictor onto the simulated operating system, and runs its command line there."""
 
-from __future__ import annotations
-
 import datetime
 import errno
 import importlib

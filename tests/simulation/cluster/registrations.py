@@ -1,7 +1,5 @@
 """Services without checks or sidecars. Only their agent's comparison with the catalog can bring them back."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

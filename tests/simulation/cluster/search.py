@@ -1,7 +1,5 @@
 """Runs histories in child processes, and shortens and reports those that fail."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import shutil

@@ -3,8 +3,6 @@
 Nothing has to be registered for this: it measures the attributes of every object that an event loop can reach.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter, deque

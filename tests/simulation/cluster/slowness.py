@@ -1,7 +1,5 @@
 """Steps that slow down all servers at once, and the deadlines that follow from their speeds."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import signal

@@ -1,7 +1,5 @@
 """Fixed seeds violate no invariant, histories repeat exactly, and planted bugs are caught."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

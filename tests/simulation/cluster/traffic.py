@@ -1,7 +1,5 @@
 """Calls flow through the sidecars during every step, and each one is judged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING

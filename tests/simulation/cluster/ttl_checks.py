@@ -1,7 +1,5 @@
 """Applications that pass a TTL check once, and die. It must turn critical, whatever happens to their agent."""
 
-from __future__ import annotations
-
 import secrets
 from functools import partial
 

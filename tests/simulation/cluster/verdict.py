@@ -1,7 +1,5 @@
 """How a history ends when an invariant is violated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple

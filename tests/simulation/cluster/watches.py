@@ -1,7 +1,5 @@
 """Blocking queries on every host, which follow Consul's rules for the index, and must see the last change."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

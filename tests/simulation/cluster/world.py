@@ -1,7 +1,5 @@
 """What the operator knows: the hosts that should form the cluster, and the faults that are active."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

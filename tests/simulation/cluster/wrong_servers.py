@@ -3,8 +3,6 @@
 `tests.simulation.cluster.policies` judges the proxies throughout.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Search the states of the Raft core: `python -m tests.simulation.exhaustive`. Exits with 1 on a violation."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

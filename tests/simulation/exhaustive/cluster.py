@@ -1,7 +1,5 @@
 """Three servers, the exchanges of messages between them, and what must hold after each step."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What each search may do. All faults at once would leave no time for depth."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -4,8 +4,6 @@ A state is a cluster and at most one delayed message. States that differ only in
 each cluster has a bit set of the messages that it can have delayed, and its other moves are computed once.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Turns mutable objects into hashable values and back, so that equal states are recognized."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType

@@ -1,7 +1,5 @@
 """Search for fleets that balancing, ejection, retries, sessions or canaries harm, or replay one."""
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

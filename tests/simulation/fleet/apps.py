@@ -1,7 +1,5 @@
 """A fleet's calls, and what its instances do with them."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

@@ -1,7 +1,5 @@
 """Sends a fleet's calls through the mesh, round robin and least request, and compares the results."""
 
-from __future__ import annotations
-
 import bisect
 import math
 import random

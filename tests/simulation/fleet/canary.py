@@ -4,8 +4,6 @@ Round robin would keep a bad version and a good one alike. So a bad canary must 
 never be rolled back, even after a cold start or an outage of both versions.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The cases of the search, and how a seed generates one. Times are in seconds, and rates per second."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Virtual time. Install it before importing Lictor, whose modules keep a reference to the clock."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Sends a fleet's calls through real balancers."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The two policies that the mesh is compared with. They neither eject nor retry."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

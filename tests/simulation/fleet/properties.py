@@ -1,7 +1,5 @@
 """What a run measures, and the limits for it."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Adds up what the search has measured in its fleets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Checks a case against the properties, and shrinks one that violates them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import MISSING, fields, replace

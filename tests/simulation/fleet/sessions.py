@@ -3,8 +3,6 @@
 The network is a perfect LAN, and a TLS handshake is only its CPU time. A direct call would not fail at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

@@ -1,7 +1,5 @@
 """Ordinary situations, in which the mesh must do as well as the better of round robin and least request."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.simulation.fleet.cases import QUEUE, App, Fleet

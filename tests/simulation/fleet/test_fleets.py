@@ -1,7 +1,5 @@
 """The cases that the search has found, and some fixed seeds."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections.abc import Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor

@@ -1,7 +1,5 @@
 """Removes what would make two runs of a seed differ: entropy, memory addresses, and the garbage collector."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Disks that are slow, hang, fill up, and lose unsynced appends in a power failure. The files themselves are real."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -1,7 +1,5 @@
 """Replaces the standard library's access to the operating system. Import the programs to simulate afterwards."""
 
-from __future__ import annotations
-
 import _ssl
 import asyncio
 import builtins

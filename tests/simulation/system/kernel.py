@@ -1,7 +1,5 @@
 """Virtual time, hosts, processes and threads. A thread is a greenlet, and runs until it blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import heapq

@@ -3,8 +3,6 @@
 Buffers have no limit.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import math

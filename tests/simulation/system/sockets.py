@@ -1,7 +1,5 @@
 """The interfaces of `socket` and `select`, on the simulated network. Datagram sockets bind, but carry nothing."""
 
-from __future__ import annotations
-
 import errno
 import io
 import ipaddress

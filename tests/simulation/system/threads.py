@@ -1,7 +1,5 @@
 """The interfaces of `threading` and `concurrent.futures`, on simulated threads."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Kill, pause, partition, restart and resize simulated nodes and hosts, and check that every view tells the truth."""
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """A simulated cluster for the check of the views. It plays several seeds, because it is expensive to install."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The callers and parameters of the recorded access decisions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.backend.protocol.reports import TapRequest

@@ -1,7 +1,5 @@
 """An API with ACLs enabled, and tokens to call it with."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable

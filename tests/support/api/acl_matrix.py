@@ -1,7 +1,5 @@
 """Each endpoint, with the permission without which it refuses a request."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

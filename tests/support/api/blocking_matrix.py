@@ -1,7 +1,5 @@
 """Runs a series of writes against an agent, and records what each does to every blocking endpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

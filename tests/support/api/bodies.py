@@ -1,7 +1,5 @@
 """A valid body for each endpoint that takes one."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

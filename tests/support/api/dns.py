@@ -1,7 +1,5 @@
 """A DNS server on a local backend, and questions to it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

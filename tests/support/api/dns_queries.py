@@ -1,7 +1,5 @@
 """DNS queries that dnslib would take long to parse."""
 
-from __future__ import annotations
-
 import struct
 
 _A_IN = struct.pack("!HH", 1, 1)

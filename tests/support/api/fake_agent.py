@@ -1,7 +1,5 @@
 """A fake agent: an HTTP server whose responses the test controls."""
 
-from __future__ import annotations
-
 import http.server
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A node's HTTP API over a LocalBackend, with a small certificate authority, for tests."""
 
-from __future__ import annotations
-
 import datetime
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Stand-ins for a replica and its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from node.errors import Unreachable

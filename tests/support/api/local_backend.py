@@ -1,7 +1,5 @@
 """A complete in-process backend for tests: a state machine and its watches, without Raft or a network."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import uuid

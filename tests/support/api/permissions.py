@@ -1,7 +1,5 @@
 """ACL rules that grant exactly some permissions, and rules that grant everything but them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

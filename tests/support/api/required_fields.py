@@ -1,7 +1,5 @@
 """Checks real responses for the fields that the API client's results require."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The API's routes by name."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.endpoints.table import all_routes

@@ -1,7 +1,5 @@
 """RPC test endpoints: a listener on a free port with its own certificates, and helpers to connect to it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass

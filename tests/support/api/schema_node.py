@@ -1,7 +1,5 @@
 """A node for requests that are generated from its OpenAPI document."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

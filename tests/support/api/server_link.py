@@ -1,7 +1,5 @@
 """An agent's link to its servers, which the test can cut."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

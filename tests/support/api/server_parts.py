@@ -1,7 +1,5 @@
 """Parts of a server, with stand-ins for the dependencies that their tests do not exercise."""
 
-from __future__ import annotations
-
 import time
 from functools import cache, partial
 from types import SimpleNamespace

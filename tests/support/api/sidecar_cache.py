@@ -1,7 +1,5 @@
 """An agent that caches its sidecars' configuration, and servers that go away."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """A sidecar whose stream decides its health check."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.model.proxy.sidecar_headers import ACKS_HEADER, SUPPORTED_HEADER

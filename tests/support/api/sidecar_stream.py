@@ -1,7 +1,5 @@
 """Registers sidecars, and opens their configuration streams."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -5,8 +5,6 @@ response's head. After the delay it queries that connection and a new one, and r
 ``load ADDRESS SECONDS``: starts four such requests a second, and prints the result of each.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Echo applications for each protocol, and calls to them."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import socketserver

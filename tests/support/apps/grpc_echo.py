@@ -1,7 +1,5 @@
 """A gRPC echo app on the real grpcio: one method of ``test.Echo`` for each kind of call, on bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Responds to paths under ``/cart`` with 200, and to all others with 404. SIGUSR1 toggles a 403 for everything."""
 
-from __future__ import annotations
-
 import os
 import signal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,7 +1,5 @@
 """Small test apps, each running in its own thread."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from collections.abc import Iterator

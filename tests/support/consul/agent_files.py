@@ -1,7 +1,5 @@
 """Loads Consul's agent configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One scenario of discovery across two datacenters, which must have the same results on Lictor and on Consul."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.error

@@ -1,7 +1,5 @@
 """Shared helpers for tests with third-party programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

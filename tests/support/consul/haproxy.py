@@ -1,7 +1,5 @@
 """HAProxy, which discovers instances through SRV records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Patroni with a real PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Peers whose certificates and TLS settings have the form of Consul's: see ``peer.go``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

@@ -4,8 +4,6 @@
 That has its own package ``tests``, so this file cannot import ours.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.server
 import itertools

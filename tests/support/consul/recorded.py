@@ -1,7 +1,5 @@
 """Replays one server of a Consul 1.15 development build, with ACLs. Its keys and tokens are only for tests."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

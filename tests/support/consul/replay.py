@@ -7,8 +7,6 @@ Ids, indexes, times, node names, addresses, list order and error wording are ign
 ``tests/data/consul/accepted.json``, each with a reason and patterns for the request, the field and both values.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import gzip

@@ -1,7 +1,5 @@
 """Services, entries and calls in peered clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """A federation with a primary datacenter, and waits for its replication."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

@@ -1,7 +1,5 @@
 """What `lictor status` reports and advises in a federation."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

@@ -1,7 +1,5 @@
 """Finds the commands that remedies name, in a remedy's text and in the source code."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

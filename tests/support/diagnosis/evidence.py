@@ -1,7 +1,5 @@
 """Builds the evidence for a diagnosis from the JSON of ``/v1/mesh/traffic`` and from catalog rows."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any

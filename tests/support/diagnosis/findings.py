@@ -1,7 +1,5 @@
 """Instances for a diagnosis, and what it finds about them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The report of a small mesh with a gateway."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

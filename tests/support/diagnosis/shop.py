@@ -1,7 +1,5 @@
 """A working mesh with traffic, and ways to break it."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

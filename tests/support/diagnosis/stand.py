@@ -1,7 +1,5 @@
 """Services for which a test asks `lictor why`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Envoy sidecars in linked clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

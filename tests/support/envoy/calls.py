@@ -1,7 +1,5 @@
 """Clients of an Envoy that detect when their calls are closed."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A stand-in for Envoy on an xDS stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

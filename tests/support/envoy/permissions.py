@@ -1,7 +1,5 @@
 """An Envoy and a built-in sidecar that receive the same requests."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import ssl

@@ -4,8 +4,6 @@ Each proxy has a caller, ``from-PROXY``, and two destinations, ``tcp-PROXY`` and
 have built-in sidecars and are shared.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import urllib.request

@@ -1,7 +1,5 @@
 """End-to-end helpers: Envoys on a real cluster, their apps, and connections through them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

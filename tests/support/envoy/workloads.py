@@ -1,7 +1,5 @@
 """Applications and callers that keep calls open through an Envoy."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Snapshots for xDS tests, and an evaluator for Envoy's RBAC rules."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

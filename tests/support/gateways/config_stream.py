@@ -1,7 +1,5 @@
 """A gateway's configuration stream from its agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager

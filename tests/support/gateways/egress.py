@@ -1,7 +1,5 @@
 """External servers, and a terminating gateway that routes to them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A gateway without an agent in front of a small mesh, with real programs as clients."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ipaddress

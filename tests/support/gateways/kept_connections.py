@@ -1,7 +1,5 @@
 """An external server, and the connections that a gateway keeps to it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Mesh gateways in the linked clusters of `tests.support.nodes.federation`, all in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Requests to a gateway, and the certificate that it presents."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import urllib.error

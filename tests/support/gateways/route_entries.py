@@ -1,7 +1,5 @@
 """The services that a gateway's routes name."""
 
-from __future__ import annotations
-
 from raftstate.model.proxy.plan import Plan, ResolverNode, SplitterNode
 
 

@@ -1,7 +1,5 @@
 """Routes requests by a listener's plan, without a proxy."""
 
-from __future__ import annotations
-
 import random
 
 from proxy.clusters.balancer import Balancer

@@ -1,7 +1,5 @@
 """Routes and connections on a gateway port that several protocols share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """How apps read a request: a model that shares no code with the proxy."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 from urllib.parse import parse_qsl, unquote

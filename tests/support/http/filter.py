@@ -1,7 +1,5 @@
 """An inbound HTTP filter between real sockets: client, filter, and an app that counts what reaches it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """gRPC apps behind sidecars, and a caller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

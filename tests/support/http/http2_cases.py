@@ -1,7 +1,5 @@
 """Raw HTTP/2 frames and header blocks that no library would send, and their expected outcomes."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

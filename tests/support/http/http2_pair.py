@@ -1,7 +1,5 @@
 """Our HTTP/2 core and the h2 package's, fed the same frames."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 from typing import Any

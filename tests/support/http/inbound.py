@@ -1,7 +1,5 @@
 """A sidecar's inbound pipeline, with authorization decisions and app connections supplied by the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

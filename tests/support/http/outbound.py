@@ -1,7 +1,5 @@
 """Shared helpers for tests of HTTP upstreams."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.http.filter import App

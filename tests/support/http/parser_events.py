@@ -1,7 +1,5 @@
 """Records what the HTTP/1.1 parser reports, for input that is split anywhere."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from proxy.net.channel import Channel, Data

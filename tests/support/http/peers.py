@@ -1,7 +1,5 @@
 """A client and a server for each HTTP version that report messages exactly, and share no code with the proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Raw HTTP/1.1 for requests that no client library would send: writes bytes and reads complete responses."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import dataclass, field

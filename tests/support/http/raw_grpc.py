@@ -1,7 +1,5 @@
 """Raw HTTP/2 calls to a gRPC application behind sidecars."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Real servers and frameworks that respond with the path which they make of a request."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Requests through agentless sidecars, and an application that loses them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import h2.config

@@ -1,7 +1,5 @@
 """Ambiguous requests that a sidecar must refuse."""
 
-from __future__ import annotations
-
 from tests.support.http.smuggling import CHUNKED, EVIL, POST
 
 REFUSED = {

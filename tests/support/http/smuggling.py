@@ -3,8 +3,6 @@
 Smuggled requests target ``/evil``. The policy denies that path, so only smuggling can reach it.
 """
 
-from __future__ import annotations
-
 import re
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission

@@ -1,7 +1,5 @@
 """Starts one agent as a process, with any flags, of any release."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Builds parts of an agent without the node that usually surrounds them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """A cluster inside one event loop, with real TLS on loopback, real journals and free ports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

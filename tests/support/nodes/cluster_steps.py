@@ -1,7 +1,5 @@
 """Shared helpers for tests of multi-node clusters."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A development agent and the programs that use it, started as a user would from a shell."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Datacenters in this process with real sidecars, and commands that run against them."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator

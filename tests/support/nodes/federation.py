@@ -5,8 +5,6 @@ async with federation(tmp_path, clients=1, acl=True) as fed:
     await fed.partition("dc2")
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Starts nodes in the test's own process. `federation` and `cluster` add configurations and requests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A cluster with ACLs and many keys."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A server and its agent in this process, with ACLs and much of everything."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Iterator

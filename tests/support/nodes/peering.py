@@ -5,8 +5,6 @@ async with clusters(tmp_path, us={}, eu={"clients": 1}) as made:
     await export(made["eu"], us=["api"])
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """A real multi-process cluster for end-to-end tests, driven only by the ``lictor`` command."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A user's project, in which commands run as they would in a shell."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

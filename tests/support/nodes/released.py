@@ -1,7 +1,5 @@
 """Earlier releases, taken from the history of this checkout, to run beside the current code."""
 
-from __future__ import annotations
-
 import io
 import signal
 import subprocess

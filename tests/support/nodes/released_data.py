@@ -5,8 +5,6 @@
 runs that release, and adds its archive to ``tests/data/released``. The keys and tokens in it were made for it.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

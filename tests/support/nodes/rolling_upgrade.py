@@ -1,7 +1,5 @@
 """The steps of a rolling upgrade under writes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

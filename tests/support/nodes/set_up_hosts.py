@@ -1,7 +1,5 @@
 """Hosts that `lictor setup` sets up without systemd: a data directory each, on loopback."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

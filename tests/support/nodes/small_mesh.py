@@ -1,7 +1,5 @@
 """A small working mesh in this process: an agent, the gateway ``edge``, and ``web``, which calls ``shop``."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

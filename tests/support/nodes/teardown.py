@@ -1,7 +1,5 @@
 """Stops what a test has finished with, without the waits that only protect a running mesh."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Unmodified programs that use a site's client agent. Each does some work, and has a change that it must notice."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

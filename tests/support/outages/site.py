@@ -1,7 +1,5 @@
 """Servers and one client agent from Consul's configuration files, which both products read, and their outages."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """A pytest plugin that prints each failure as it happens in CI, because a run that is stopped prints no summary."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -5,8 +5,6 @@ Whatever is sent there is dropped, and the name servers know no name. Without ro
 network, and only the port ranges of `tests.support.ports` keep them apart.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import os

@@ -4,8 +4,6 @@ asyncio creates a connection's transport one iteration of the loop after it has 
 between, that fails, and nothing closes the socket. Any test that stops a server under traffic can hit this.
 """
 
-from __future__ import annotations
-
 from asyncio.selector_events import BaseSelectorEventLoop
 
 _create_transport = BaseSelectorEventLoop._accept_connection2

@@ -3,8 +3,6 @@
 Without it, a command would keep reading an optional field after it was renamed, and always find it absent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from mypy.plugin import MethodContext, Plugin

@@ -4,8 +4,6 @@ Every worker collects the whole suite. Without this plugin, each would compile a
 garbage collector would visit the resulting millions of objects again and again.
 """
 
-from __future__ import annotations
-
 import fcntl
 import gc
 from collections.abc import Generator, Iterator

@@ -6,8 +6,6 @@ python -m tests.support.proxy_comparison --release instead     # the last releas
 python -m tests.support.proxy_comparison --release beside      # changes since the last release
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Runs a seed, and describes where the pairings differ from the model or from each other."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections import Counter

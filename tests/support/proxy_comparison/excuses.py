@@ -4,8 +4,6 @@ A row computes its answer from the manual's, so anything else in the same place 
 request arrive. Only `REWRITE_GUARD` lets one reach the wrong service, and only if its router's write has warned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import unquote

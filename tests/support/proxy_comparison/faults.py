@@ -1,7 +1,5 @@
 """Instances that fail or hang: when a caller must leave one, when it must stay, and what it retries."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple

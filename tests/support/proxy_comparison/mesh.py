@@ -3,8 +3,6 @@
 Each caller has an instance of each kind. Each destination exists twice, as ``api-builtin`` and ``api-envoy``.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """What the manual says becomes of a request. It uses none of Lictor's code: both proxies may be wrong."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

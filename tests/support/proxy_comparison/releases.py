@@ -1,7 +1,5 @@
 """Runs a seed on this release and on the last one, and describes each change."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from itertools import compress
 

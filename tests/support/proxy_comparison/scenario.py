@@ -1,7 +1,5 @@
 """The entries, the instances' health and the requests that a seed generates."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterable, Iterator

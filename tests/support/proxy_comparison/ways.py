@@ -1,7 +1,5 @@
 """Writes intentions in each way that users have."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator, Sequence

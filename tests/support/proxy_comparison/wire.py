@@ -1,7 +1,5 @@
 """The client and the applications of the comparison, for HTTP/1.1, WebSockets, HTTP/2 and gRPC."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

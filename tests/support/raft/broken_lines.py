@@ -1,7 +1,5 @@
 """Breaks single lines of pysyncobj or of the Raft core in memory, to show that a test depends on them."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Replicas on one event loop with the real core, driver, journal and snapshots, and an in-memory transport."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

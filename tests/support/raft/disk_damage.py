@@ -1,7 +1,5 @@
 """The ways in which the files of a Raft directory are damaged on a simulated disk."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

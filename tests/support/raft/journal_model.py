@@ -1,7 +1,5 @@
 """Drives a journal through changes and crashes, and compares it with a naive model of the valid recovered states."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any

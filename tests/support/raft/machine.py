@@ -1,7 +1,5 @@
 """A small state machine with the shape of the real one: registers, request ids, a hash of all it applied."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

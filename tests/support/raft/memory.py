@@ -1,7 +1,5 @@
 """A log and a snapshot store in memory, for tests of the Raft core that are not about disks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any

@@ -6,8 +6,6 @@ directory changes survives. `kill()` simulates a process crash: all data is stil
 power failure. Both are deterministic for a seed.
 """
 
-from __future__ import annotations
-
 import errno
 import os.path
 import random

@@ -1,7 +1,5 @@
 """Certificates and a minimal listener for tests of the raft transport on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

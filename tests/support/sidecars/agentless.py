@@ -1,7 +1,5 @@
 """Sidecars without agents: a small mesh on loopback whose configuration the test pushes directly."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

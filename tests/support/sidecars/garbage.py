@@ -1,7 +1,5 @@
 """Checks that a proxy leaves nothing to the garbage collector."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections import Counter

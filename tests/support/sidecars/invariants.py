@@ -3,8 +3,6 @@
 The product checks none of this, because these classes are on its hot path.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 

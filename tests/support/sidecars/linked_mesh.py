@@ -1,7 +1,5 @@
 """Sidecars and apps in the linked clusters of `tests.support.nodes.federation`, all in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Two ends of a session, joined in memory."""
 
-from __future__ import annotations
-
 from proxy.errors import StreamClosed
 from proxy.mux.core import OUT_HIGH_BYTES, MuxCore, MuxStream
 from proxy.net.channel import Channel, Data

@@ -1,7 +1,5 @@
 """Intentions and an application for requests that stay open."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """A host whose sidecars share an upstream port."""
 
-from __future__ import annotations
-
 import http.client
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Gives a sidecar reserved ports instead of automatic ones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -1,7 +1,5 @@
 """An agent whose responses to a starting sidecar the test chooses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Paths and sessions that stop delivering packets."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftstate.model.proxy.sidecar import Endpoint

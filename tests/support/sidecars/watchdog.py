@@ -1,7 +1,5 @@
 """A session under the stall watchdog, and a clock that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Commands and queries on a small catalog, drawn at random."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -3,8 +3,6 @@
 python -m tests.support.state.entry_costs [KIND…]     # prints what each shape of `large_entries` costs
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

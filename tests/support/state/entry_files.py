@@ -1,7 +1,5 @@
 """Configuration entries as users write them."""
 
-from __future__ import annotations
-
 HCL = """
 # Consul's spelling of keys, or this
 Intentions { source = "web" destination = "api" action = "allow" }

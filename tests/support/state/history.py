@@ -1,7 +1,5 @@
 """A state machine with its history, without a cluster."""
 
-from __future__ import annotations
-
 import secrets
 
 import msgspec

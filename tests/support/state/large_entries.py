@@ -1,7 +1,5 @@
 """The most expensive shapes of each kind of config entry, at the maximum allowed size."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Generates the logs that `pinned_logs` stores: random ones, and one for each rule that chance rarely reaches."""
 
-from __future__ import annotations
-
 import datetime
 import random
 from collections.abc import Iterable, Iterator

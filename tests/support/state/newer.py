@@ -1,7 +1,5 @@
 """Synthetic features that the last release does not know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import ClassVar

@@ -5,8 +5,6 @@
 adds the logs of each level that the previous release supports and the file lacks. It never changes a stored log.
 """
 
-from __future__ import annotations
-
 import lzma
 import subprocess
 from pathlib import Path

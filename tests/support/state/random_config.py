@@ -1,7 +1,5 @@
 """Seeded random configuration: entries of every kind, intentions, keys, policies and roles, with awkward text."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from collections.abc import Iterator

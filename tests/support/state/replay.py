@@ -4,8 +4,6 @@ As a script, it does so with whichever release is on Python's path, so it import
 reads a list of logs from the standard input, and writes the list of their digests, both as MessagePack.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from unittest import mock

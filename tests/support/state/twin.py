@@ -1,7 +1,5 @@
 """Random state machine commands, and a naive reference implementation of the queries that scans every row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A firewall for tests, in a network namespace that contains only the test's own processes."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

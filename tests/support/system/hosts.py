@@ -14,8 +14,6 @@ network removes its namespaces, processes and files. If the test process is kill
 removes them.
 """
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import os

@@ -9,8 +9,6 @@ A machine's disk is an overlay in memory on a shared root directory, so nothing 
 and the clock, and can change neither. They are not a security boundary.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

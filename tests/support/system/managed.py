@@ -1,7 +1,5 @@
 """A service under a service manager that speaks systemd's protocol, and calls while it is replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Podman's settings on test hosts."""
 
-from __future__ import annotations
-
 PODMAN_SETTINGS = {
     "containers.conf": '[engine]\nruntime = "crun"\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\n'
     'lock_type = "file"\n[containers]\ncgroups = "disabled"\ndefault_ulimits = []\n',

@@ -1,7 +1,5 @@
 """A Kubernetes cluster without a kubelet: its objects, converted and written as its agent and catalog sync do."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A client agent under systemd, of Lictor or of Consul, and what its clients see while it restarts."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Each has a socket of its own, and is never repeated. Requests alternately read a
 are for the service ``web``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

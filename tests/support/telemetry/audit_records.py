@@ -1,7 +1,5 @@
 """An audit log without a cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.protocol.audit_log_rpcs import Record

@@ -1,7 +1,5 @@
 """Servers that keep an audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any

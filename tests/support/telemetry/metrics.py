@@ -1,7 +1,5 @@
 """Reads a proxy's metrics and counters."""
 
-from __future__ import annotations
-
 import re
 
 from raftstate.model.proxy.traffic import CallerCounts

@@ -1,7 +1,5 @@
 """A trace collector that accepts OTLP/HTTP JSON and rejects anything outside the schema."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Recorded spans for an exporter."""
 
-from __future__ import annotations
-
 import time
 
 from proxy.telemetry.access_log import Entry

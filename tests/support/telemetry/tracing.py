@@ -1,7 +1,5 @@
 """Shared helpers for tests of tracing through sidecars."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any

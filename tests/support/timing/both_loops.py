@@ -3,8 +3,6 @@
 The loops differ in when they first read a connection, and in their clocks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Iterable

@@ -1,7 +1,5 @@
 """A wall clock that a test can move, for all nodes in its process. OpenSSL keeps the real time."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Running a test on a sidecar's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -5,8 +5,6 @@ pauses on purpose and no socket is ready. If everyone waits for something else, 
 timers, such as a delayed ACK. The clock then runs at :data:`SPEED` times real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import selectors

@@ -1,7 +1,5 @@
 """Time that passes only while everything waits, so that a test of hours takes milliseconds and is repeatable."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import selectors

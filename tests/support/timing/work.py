@@ -1,7 +1,5 @@
 """Counts work as calls of Python functions, which depends neither on the machine nor on its load."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Versions of an HTTP service in the catalog, and samples of their calls."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.model.values.latency import Histogram

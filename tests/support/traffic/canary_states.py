@@ -1,7 +1,5 @@
 """A running canary, and its samples."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The leaves of each kind of configuration entry, from its schema."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import inspect

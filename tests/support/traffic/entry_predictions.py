@@ -1,7 +1,5 @@
 """Entries and observed calls for the tests of ``/v1/mesh/simulate``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

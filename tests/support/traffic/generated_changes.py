@@ -1,7 +1,5 @@
 """Random intentions and calls for a small site, and the comparison of a prediction with what the calls then do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence, Set
 from random import Random

@@ -1,7 +1,5 @@
 """Instances of several services and versions behind one sidecar, which follows configuration entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

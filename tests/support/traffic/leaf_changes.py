@@ -1,7 +1,5 @@
 """A small mesh with an entry of each kind, and changes of each of their leaves that are meant to break its calls."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Shared helpers for tests of traffic management."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.sidecars.agentless import Member, hang_up

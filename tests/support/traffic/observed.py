@@ -1,7 +1,5 @@
 """Observed calls between two services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.observability.traffic.merge import time_text

@@ -1,7 +1,5 @@
 """A test CA: roots, leaf certificates with a SPIFFE id and an instance id, and invalid certificates on request."""
 
-from __future__ import annotations
-
 import datetime
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """CAs that OpenSSL's command line runs, with the habits that the standards allow."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass

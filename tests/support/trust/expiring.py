@@ -1,7 +1,5 @@
 """Certificates with a chosen end."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from cryptography import x509

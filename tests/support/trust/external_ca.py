@@ -1,7 +1,5 @@
 """An external CA, and checks of the certificates under it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What the holder of a leaked root's key can do to a test's own sidecars."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

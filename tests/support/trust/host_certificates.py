@@ -1,7 +1,5 @@
 """A CA that is not Lictor's, with certificates for hosts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat

@@ -1,7 +1,5 @@
 """An HTTPS server whose responses the test chooses."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Hosts that join a cluster with a token, and renew their certificates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A JWT provider, and requests with its tokens."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Entries and intentions that require a JWT."""
 
-from __future__ import annotations
-
 SIDECAR = "echo-server-1-sidecar-proxy"
 JWT = {"Providers": [{"Name": "okta"}]}
 ENTRY = {"Kind": "jwt-provider", "Name": "okta"}

@@ -1,7 +1,5 @@
 """Self-signed certificates for keys of any type, and the forms in which people supply keys."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Runs Pebble, Let's Encrypt's ACME test server, as a private CA for one test."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """An identity provider on loopback: keys, signed JWTs, and browser logins that always succeed."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

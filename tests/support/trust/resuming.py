@@ -1,7 +1,5 @@
 """Third-party TLS peers on blocking sockets that resume sessions and can pause during the handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """An ACME server whose failures and delays a test chooses. Unlike Pebble 2.4, it supports ARI."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

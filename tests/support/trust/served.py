@@ -1,7 +1,5 @@
 """Reads the certificate that a node serves."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

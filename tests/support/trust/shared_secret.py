@@ -1,7 +1,5 @@
 """Agents that join with Consul's ``encrypt``."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """TLS peers that act like Envoy or an attacker, using only the ssl module."""
 
-from __future__ import annotations
-
 import ssl
 import tempfile
 from pathlib import Path

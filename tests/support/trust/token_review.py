@@ -1,7 +1,5 @@
 """A Kubernetes API server that reviews service account tokens."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A real Vault on loopback, which keeps its data across restarts. ``VAULT_PROGRAM`` names the program."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

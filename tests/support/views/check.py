@@ -1,7 +1,5 @@
 """Plays a seed, and compares every view with the truth after each round of steps."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

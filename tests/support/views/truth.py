@@ -1,7 +1,5 @@
 """What a seed does to a cluster, and what each node can then know. It shares no code with Lictor."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Commands, queries, tables, entry kinds, operator RPCs and RPC methods come from 
 `_MESSAGES` or `_FILES` for a new message or file that no listed type contains.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

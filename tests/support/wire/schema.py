@@ -4,8 +4,6 @@ Types are compared by structure, starting from named formats. Python names do no
 class or field can be renamed as long as it keeps its ``tag=`` or ``name=``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any, TypedDict

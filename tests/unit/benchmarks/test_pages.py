@@ -1,7 +1,5 @@
 """The generated sentences, tables and charts follow the figures, whichever way those fall."""
 
-from __future__ import annotations
-
 import math
 from xml.etree import ElementTree
 

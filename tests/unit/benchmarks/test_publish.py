@@ -1,7 +1,5 @@
 """Publishing replaces a result only with a complete one, updates the documents, and resumes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from pathlib import Path

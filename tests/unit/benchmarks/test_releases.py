@@ -1,7 +1,5 @@
 """The rule by which a figure is clearly worse than in an older release."""
 
-from __future__ import annotations
-
 import math
 from contextlib import nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The routes that ``lictor intentions learn`` reads, and the parts in which it simulates a large plan."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

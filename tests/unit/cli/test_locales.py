@@ -1,7 +1,5 @@
 """Output for programs is valid in every locale, and a name in another encoding than UTF-8 is not written."""
 
-from __future__ import annotations
-
 import io
 import json
 import locale

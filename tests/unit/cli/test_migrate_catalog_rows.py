@@ -1,7 +1,5 @@
 """The migration's check judges what was registered, and not what Consul's agents add to the catalog's rows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

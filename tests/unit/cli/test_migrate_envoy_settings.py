@@ -1,7 +1,5 @@
 """The settings that a migration ends, because the built-in sidecar replaces Envoy."""
 
-from __future__ import annotations
-
 from cli.commands.migrate.envoy_settings import entry_losses, proxy_losses
 
 

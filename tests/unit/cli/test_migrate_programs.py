@@ -1,7 +1,5 @@
 """Which agent ``lictor migrate host`` asks to leave, and how long it waits for one that has exited."""
 
-from __future__ import annotations
-
 import subprocess
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """What ``lictor migrate host -back`` sends to Consul's agent."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

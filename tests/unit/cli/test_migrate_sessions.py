@@ -1,7 +1,5 @@
 """What ``lictor migrate finish`` says about the sessions on the servers' hosts."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

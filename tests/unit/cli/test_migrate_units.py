@@ -1,7 +1,5 @@
 """The decisions of a migration under systemd. tests/packages/test_migration.py runs one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

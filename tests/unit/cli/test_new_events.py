@@ -1,7 +1,5 @@
 """Which of the listed events a watch passes to its handler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

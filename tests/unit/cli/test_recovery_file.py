@@ -1,7 +1,5 @@
 """Reading the recovery file."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

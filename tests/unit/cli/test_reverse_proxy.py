@@ -1,7 +1,5 @@
 """Commands that reach the agent through a reverse proxy."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

@@ -1,7 +1,5 @@
 """One declaration is enough for a new replicated table to be listed, validated, authorized, exported and shown."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Timers that share their wake-ups."""
 
-from __future__ import annotations
-
 import asyncio
 
 from node.tasks import next_tick, stream_handler

@@ -1,7 +1,5 @@
 """Blocking waits: their deadline and their progress."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

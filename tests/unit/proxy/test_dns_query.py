@@ -1,7 +1,5 @@
 """A query is parsed as dnslib parses it, unless that would take long."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

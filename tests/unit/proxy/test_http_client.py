@@ -1,7 +1,5 @@
 """The outbound HTTP client's policy, against a local server."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import AsyncIterator

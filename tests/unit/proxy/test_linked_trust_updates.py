@@ -1,7 +1,5 @@
 """Which changes of a linked cluster's trust make a proxy check its peers again, and drop its resumable sessions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What each end of a mux stream sees when the stream is closed or aborted."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

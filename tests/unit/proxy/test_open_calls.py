@@ -1,7 +1,5 @@
 """A proxy counts the inbound connections that a drain waits for."""
 
-from __future__ import annotations
-
 from raftstate.model.proxy.draining import OpenCalls
 from tests.support.nodes.small_mesh import poll
 from tests.support.sidecars.agentless import Mesh

@@ -1,7 +1,5 @@
 """Intentions for named ports: what they decide, and that a release without ports allows nothing by them."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """The sidecar's DNS resolver, and the hostnames behind an app's connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

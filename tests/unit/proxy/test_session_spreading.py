@@ -1,7 +1,5 @@
 """Which session gets a call, and what makes a proxy open another."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """When a mux session counts as stalled, on a fake clock, and where calls go meanwhile."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

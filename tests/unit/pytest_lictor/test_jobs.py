@@ -1,7 +1,5 @@
 """Explorations of applications with background jobs, on a simulated clock."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """What every pytest run loads."""
 
-from __future__ import annotations
-
 import runpy
 
 import pytest

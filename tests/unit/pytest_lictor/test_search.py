@@ -1,7 +1,5 @@
 """The search and its reports, against models of applications."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Traffic from asynchronous callers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, nullcontext
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The grammar of the mesh's DNS names."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.dns_name import DnsName, parse_name, split_domain

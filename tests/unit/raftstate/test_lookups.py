@@ -1,7 +1,5 @@
 """Names whose DNS server is silent delay no other lookup, and no exit."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

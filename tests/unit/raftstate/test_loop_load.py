@@ -1,7 +1,5 @@
 """Each non-Raft request on a server's event loop is counted once, whichever interface it arrives on."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The metrics registry: declaration, counting and retention."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

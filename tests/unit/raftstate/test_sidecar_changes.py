@@ -1,7 +1,5 @@
 """Upstream instance deltas are minimal, and applying them reproduces the new upstreams exactly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Timeouts that share timers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Which tests ``python -m tests.changed`` chooses."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

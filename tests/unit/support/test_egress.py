@@ -1,7 +1,5 @@
 """The external server of the egress tests leaves no connection to the garbage collector."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Mutation testing finds the lines that a release has changed, and the tests that reach them."""
 
-from __future__ import annotations
-
 import builtins
 import inspect
 import subprocess

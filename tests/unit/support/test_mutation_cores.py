@@ -1,7 +1,5 @@
 """The cores of mutation testing name files that exist. Nothing else would notice before its next run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.mutation.cores import CORES, Core, expand

@@ -1,7 +1,5 @@
 """A row of the comparison of outputs excuses only the output that it computes."""
 
-from __future__ import annotations
-
 from tests.support.consul.outputs.comparison import Deliberate, differences
 
 AGENT = Deliberate("The name differs.", "", "request", lambda headers: headers | {"User-Agent": "Lictor"})

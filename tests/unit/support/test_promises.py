@@ -1,7 +1,5 @@
 """Timing checks can fail: immediately on an idle machine, and within a bounded allowance on a busy one."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

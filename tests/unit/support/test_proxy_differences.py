@@ -1,7 +1,5 @@
 """Each row of the proxies' tables accepts its own answer, and reports a fault that is planted beside it."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The rules of the test tiers."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.downloads import DownloadFailed, require_success

@@ -1,7 +1,5 @@
 """The comparison of schemas accepts renames and additions that leave the encoding alone, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Literal
 

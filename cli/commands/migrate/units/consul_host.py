@@ -1,7 +1,5 @@
 """Reads the configuration of the Consul agent that runs on this host. It changes nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import chdir

@@ -1,7 +1,5 @@
 """Finds Consul's agent and sidecars among this host's services, with the arguments that they really run with."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

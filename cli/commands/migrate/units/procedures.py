@@ -1,7 +1,5 @@
 """The steps of ``lictor migrate start`` and ``finish`` on a server's host. They raise UserFacingError, NodeError."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, suppress
 from functools import partial

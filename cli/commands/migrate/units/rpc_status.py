@@ -3,8 +3,6 @@
 Servers beside Consul have no HTTP port, so this uses the RPC port and the host's node certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The files that script checks and watch handlers use. After a move, they run as another user."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Starts a Lictor server beside this host's Consul server, for ``lictor migrate start``."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

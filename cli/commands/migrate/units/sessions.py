@@ -1,18 +1,13 @@
 """Names the sessions that may expire while ``lictor migrate finish`` restarts the servers, and those that end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from cli.errors import UserFacingError
 from cli.terminal.output import note, one_line
 from node.api.client.client import ApiClient
 from raftstate.model.values.durations import parse_duration_s
-
-if TYPE_CHECKING:
-    from node.api.client.results import SessionRow
+lazy from node.api.client.results import SessionRow
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """How a Consul agent's configuration must change for the package's units. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any

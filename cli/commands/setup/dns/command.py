@@ -1,7 +1,5 @@
 """The command, which verifies its change and reverts it on failure."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 

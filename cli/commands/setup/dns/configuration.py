@@ -1,14 +1,11 @@
 """The files that make each resolver forward the agent's domains."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cli.errors import CliError
 from node.host.dns_forwarding import (
@@ -22,10 +19,7 @@ from node.host.dns_forwarding import (
     RESOLVED_FILE,
 )
 from raftstate.model.values.address import host_port, split_host_port
-
-if TYPE_CHECKING:
-    from node.api.client.results import AgentDebugConfig
-
+lazy from node.api.client.results import AgentDebugConfig
 
 LINK_ADDRESS = "169.254.86.53/32"
 """systemd-resolved ignores a link without an address."""

@@ -1,7 +1,5 @@
 """Inspects and reconfigures the host's resolver."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -6,8 +6,6 @@ server sends newer data.
 The saved permissions may be up to `REFRESH_INTERVAL_S` older than an outage.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

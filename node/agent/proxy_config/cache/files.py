@@ -1,7 +1,5 @@
 """The cache's files: MessagePack, mode 0600, written in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,8 +3,6 @@
 The saved permissions let a restarted agent authorize the sidecar without servers. Only the secret's hash is saved.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 from functools import partial

@@ -1,23 +1,19 @@
 """Tokens, policies, roles, auth methods, binding rules and logins."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import IDENTITY_PROVIDER_S, Body, Params, Read, Sender, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        AuthMethodRow,
-        AuthUrlRow,
-        BindingRuleRow,
-        PolicyRow,
-        PolicyTemplateRow,
-        Replication,
-        RoleRow,
-        TokenRow,
-    )
+lazy from node.api.client.results import (
+    AuthMethodRow,
+    AuthUrlRow,
+    BindingRuleRow,
+    PolicyRow,
+    PolicyTemplateRow,
+    Replication,
+    RoleRow,
+    TokenRow,
+)
 
 
 class AclObjects[T](Subject):

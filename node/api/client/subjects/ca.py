@@ -1,28 +1,23 @@
 """The mesh's CA, the nodes' CA, revocations and ACME certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import IDENTITY_PROVIDER_S, Body, Params, Read, Subject, quote
 from proxy.http_client.agent_messages import Headers
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        AcmeRenewal,
-        CAConfigRow,
-        CARoot,
-        ExternalCaStatus,
-        HttpsCertificate,
-        OldRoots,
-        Revocation,
-        RootClients,
-        Roots,
-        RotationResponse,
-        RotationStatus,
-    )
-
+lazy from node.api.client.results import (
+    AcmeRenewal,
+    CAConfigRow,
+    CARoot,
+    ExternalCaStatus,
+    HttpsCertificate,
+    OldRoots,
+    Revocation,
+    RootClients,
+    Roots,
+    RotationResponse,
+    RotationStatus,
+)
 
 _CONFIGURATION = "/v1/connect/ca/configuration"
 _EXTERNAL = "/v1/connect/ca/external"

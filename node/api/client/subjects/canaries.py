@@ -1,13 +1,9 @@
 """Canary rollouts."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Body, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import CanaryStatus, StartedCanary
+lazy from node.api.client.results import CanaryStatus, StartedCanary
 
 
 class Canaries(Subject):

@@ -1,22 +1,17 @@
 """Nodes, services, their network coordinates, and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.api.client.subject import Body, Params, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        CatalogServiceRow,
-        DatacenterCoords,
-        NodeCoord,
-        NodeRow,
-        NodeServiceList,
-        NodeServices,
-    )
-
+lazy from node.api.client.results import (
+    CatalogServiceRow,
+    DatacenterCoords,
+    NodeCoord,
+    NodeRow,
+    NodeServiceList,
+    NodeServices,
+)
 
 SERVICES_PATH = "/v1/catalog/services"
 REGISTER_PATH = "/v1/catalog/register"

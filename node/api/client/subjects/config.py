@@ -1,15 +1,10 @@
 """Configuration entries, discovery chains, and batches of changes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from node.api.client.subject import Body, Params, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import ChainResponse
-
+lazy from node.api.client.results import ChainResponse
 
 _CONFIG = "/v1/config"
 Entry = dict[str, Any]

@@ -1,13 +1,9 @@
 """User events."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Params, Read, Subject, quote, require_utf8
-
-if TYPE_CHECKING:
-    from node.api.client.results import Event
+lazy from node.api.client.results import Event
 
 
 class Events(Subject):

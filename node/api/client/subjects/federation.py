@@ -1,14 +1,9 @@
 """Links to other datacenters, and replication."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import FEDERATION_CHANGE_S, Read, Subject, switches
-
-if TYPE_CHECKING:
-    from node.api.client.results import DiscardedRow, FederationResponse, Promotion, ReplicationStatus
-
+lazy from node.api.client.results import DiscardedRow, FederationResponse, Promotion, ReplicationStatus
 
 _FEDERATION = "/v1/operator/federation"
 

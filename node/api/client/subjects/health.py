@@ -1,13 +1,7 @@
 """The results of health checks."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Params, Read, Subject, quote, switches
-
-if TYPE_CHECKING:
-    from node.api.client.results import Check, HealthRow
+lazy from node.api.client.results import Check, HealthRow
 
 
 class Health(Subject):

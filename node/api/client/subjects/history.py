@@ -1,13 +1,9 @@
 """The history of changes, and undo."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Params, Read, Subject
-
-if TYPE_CHECKING:
-    from node.api.client.results import HistoryListing, ImportStart, Purged, UndoResult
+lazy from node.api.client.results import HistoryListing, ImportStart, Purged, UndoResult
 
 SEARCH_S = 35.0
 UNDO_S = 900.0

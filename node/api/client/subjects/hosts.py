@@ -1,13 +1,9 @@
 """Join tokens, and the credentials of hosts."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Body, Read, Subject, quote, switches
-
-if TYPE_CHECKING:
-    from node.api.client.results import Expelled, JoinTokenInfo, JoinTokenResponse, ServiceToken
+lazy from node.api.client.results import Expelled, JoinTokenInfo, JoinTokenResponse, ServiceToken
 
 
 class Hosts(Subject):

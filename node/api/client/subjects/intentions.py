@@ -1,15 +1,9 @@
 """Intentions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from node.api.client.subject import Body, Params, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import EnforcementReport, IntentionCheck, IntentionRow
-
+lazy from node.api.client.results import EnforcementReport, IntentionCheck, IntentionRow
 
 INTENTIONS_PATH = "/v1/connect/intentions"
 EXACT_PATH = f"{INTENTIONS_PATH}/exact"

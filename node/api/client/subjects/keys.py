@@ -1,15 +1,10 @@
 """The cluster keys, which seal secrets."""
 
-from __future__ import annotations
-
 import base64
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Read, Subject
-
-if TYPE_CHECKING:
-    from node.api.client.results import KeyRingStatus
-
+lazy from node.api.client.results import KeyRingStatus
 
 CHANGE_S = 35.0
 """How long the leader may take to change the key ring."""

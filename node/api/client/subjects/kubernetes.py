@@ -1,14 +1,7 @@
 """What the catalog knows about Kubernetes clusters."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import AddressRow, KubernetesCluster, PodSummary, ServiceSummary
-
+lazy from node.api.client.results import AddressRow, KubernetesCluster, PodSummary, ServiceSummary
 
 KUBERNETES_SERVICES_PATH = "/v1/internal/kubernetes/services"
 CLUSTER_IPS_PATH = "/v1/internal/service-cluster-ips"

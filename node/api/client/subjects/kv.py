@@ -1,13 +1,7 @@
 """The key/value store."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Params, Read, Subject, quote, require_utf8, switches
-
-if TYPE_CHECKING:
-    from node.api.client.results import KVEntry
+lazy from node.api.client.results import KVEntry
 
 
 class Kv(Subject):

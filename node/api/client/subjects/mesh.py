@@ -1,27 +1,22 @@
 """The mesh's live traffic, and its diagnosis."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from node.api.client.response import Response
 from node.api.client.subject import LARGE_RECORD_S, Body, Params, Read, Subject, quote, switches
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        Effect,
-        ExternalNode,
-        IngressRouteStatus,
-        MeshNodes,
-        MeshSeen,
-        MeshStatus,
-        MeshTokens,
-        MeshTraffic,
-        PortProbe,
-        ServiceBreakdown,
-        Why,
-    )
+lazy from node.api.client.results import (
+    Effect,
+    ExternalNode,
+    IngressRouteStatus,
+    MeshNodes,
+    MeshSeen,
+    MeshStatus,
+    MeshTokens,
+    MeshTraffic,
+    PortProbe,
+    ServiceBreakdown,
+    Why,
+)
 
 
 class Mesh(Subject):

@@ -1,14 +1,7 @@
 """Lictor's side of a migration from Consul."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Read, Subject
-
-if TYPE_CHECKING:
-    from node.api.client.results import MigrationStatus, WholeNode
-
+lazy from node.api.client.results import MigrationStatus, WholeNode
 
 _INTERNAL = "/v1/internal/migration"
 

@@ -1,23 +1,18 @@
 """The cluster's settings, upgrades, load and audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Params, Read, Subject
-
-if TYPE_CHECKING:
-    from node.api.client.results import (
-        FinalizeResult,
-        Listing,
-        Load,
-        PartitionedProxy,
-        StoredSetting,
-        Usage,
-        Verification,
-    )
-
+lazy from node.api.client.results import (
+    FinalizeResult,
+    Listing,
+    Load,
+    PartitionedProxy,
+    StoredSetting,
+    Usage,
+    Verification,
+)
 
 _AUDIT_LOG = "/v1/operator/audit-log"
 _HOST_PARTITION = "/v1/operator/debug/host-partition"

@@ -1,14 +1,10 @@
 """Peerings, and the services that they share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Body, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import ExportedServiceRow, GeneratedToken, ImportedServiceRow, PeeringRow
+lazy from node.api.client.results import ExportedServiceRow, GeneratedToken, ImportedServiceRow, PeeringRow
 
 
 class Peerings(Subject):

@@ -1,13 +1,7 @@
 """Prepared queries."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Body, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import ExplainedRow, PreparedQueryRow
+lazy from node.api.client.results import ExplainedRow, PreparedQueryRow
 
 
 class Queries(Subject):

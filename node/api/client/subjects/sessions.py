@@ -1,13 +1,9 @@
 """Sessions, which hold locks."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from node.api.client.subject import Body, Read, Subject, quote
-
-if TYPE_CHECKING:
-    from node.api.client.results import Created, SessionRow
+lazy from node.api.client.results import Created, SessionRow
 
 
 class Sessions(Subject):

@@ -1,16 +1,10 @@
 """Snapshots, and the record of backups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from node.api.client.response import Response
 from node.api.client.subject import OnConnect, Read, Subject
-
-if TYPE_CHECKING:
-    from node.api.client.results import ProtectionStatus
-
+lazy from node.api.client.results import ProtectionStatus
 
 _SNAPSHOT = "/v1/snapshot"
 

@@ -5,8 +5,6 @@
 They use `RESTRICTED_HEADER`, which depends only on the anonymous token's rules and never on what is stored.
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.responses.respond import FILTERED_HEADER

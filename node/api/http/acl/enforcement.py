@@ -3,8 +3,6 @@
 `node.api.http.server.pipeline` has their order. They raise HttpError or Refused (403).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """The handler context for a token that cannot read everything: the same data, filtered by its permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any

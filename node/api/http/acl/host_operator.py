@@ -4,8 +4,6 @@ Root's commands send the host's DNS token, which only reads the catalog. When ro
 may also operate this agent. The servers still see the plain token, so it gains nothing on other hosts.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

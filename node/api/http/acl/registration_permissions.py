@@ -4,8 +4,6 @@ They are the same as in the catalog API, which can register the same things. In 
 read access to its target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Certificates that the servers order through ACME (Lictor extension)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes

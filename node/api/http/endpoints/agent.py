@@ -1,7 +1,5 @@
 """``/v1/agent``: information about the agent, cluster membership, and leaving the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import shlex

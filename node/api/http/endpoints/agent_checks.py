@@ -1,7 +1,5 @@
 """``/v1/agent/check…``: the checks of this node."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.acl.registration_permissions import CHECK_WRITE, check_permissions

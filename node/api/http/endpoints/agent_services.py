@@ -1,7 +1,5 @@
 """``/v1/agent/service…``: what is registered on this node."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

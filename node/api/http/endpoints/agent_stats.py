@@ -1,7 +1,5 @@
 """``Stats`` in ``/v1/agent/self``, which ``lictor info`` prints: string values under Consul's names."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

@@ -1,7 +1,5 @@
 """``/v1/operator/audit-log``: lists and verifies the audit log (Lictor extensions)."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from aiohttp import web

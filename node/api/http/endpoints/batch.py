@@ -3,8 +3,6 @@
 A Lictor extension.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
@@ -35,6 +33,8 @@ from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.values.input_warnings import WarningsTo
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
+lazy from node.api.http.writes import dry_run
+lazy from node.api.http.writes.entry_warnings import warnings_of
 
 routes = Routes("batch", write=COMMAND)
 SET = "set"
@@ -89,8 +89,6 @@ async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Validate a batch without applying it."""
-    from node.api.http.writes import dry_run  # imported late: client agents seldom need the state machine
-
     command = await _requested_batch(ctx, request)
     try:
         await _admit(ctx, request, command)
@@ -112,8 +110,6 @@ async def secrets(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/batch/warnings", access=FILTER, body=tuple[ChangeBody, ...], response=list[str])
 async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     """List a batch's dangling references and the rules in it that can never match. Nothing is written."""
-    from node.api.http.writes.entry_warnings import warnings_of  # imported late: most agents never need it
-
     body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
     builder = _ChangeBuilder(ctx, request)
     input_warnings: list[str] = []

@@ -1,7 +1,5 @@
 """``/v1/canary``: canary rollouts. A Lictor extension."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.reads.reading import query_response, read, rows_response

@@ -1,7 +1,5 @@
 """``/v1/catalog``: the cluster-wide registry of nodes and services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """``?merge-central-config``: services as their sidecars see them, with defaults from configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

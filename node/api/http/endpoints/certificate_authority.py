@@ -1,7 +1,5 @@
 """``/v1/connect/ca``: the mesh's roots, and the CA's configuration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A routing plan in the form of Consul's ``/v1/discovery-chain``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.http.responses.chain import (

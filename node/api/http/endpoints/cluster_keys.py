@@ -1,7 +1,5 @@
 """The cluster's key ring, the recovery key, and ``lictor secure`` (Lictor extensions)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import ACL_READ, ACL_WRITE, OPERATOR_READ, OPERATOR_WRITE, Context, Routes

@@ -4,8 +4,6 @@ Lictor does not measure coordinates. A node without a stored coordinate is at th
 zone.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

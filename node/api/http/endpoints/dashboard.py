@@ -1,7 +1,5 @@
 """The data behind the web UI's gateway pages, charts and labels (Lictor extension)."""
 
-from __future__ import annotations
-
 import contextlib
 
 import msgspec

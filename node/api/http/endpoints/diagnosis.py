@@ -3,8 +3,6 @@
 Their handlers are imported by the first request: they take over 1 MiB, and most agents never run one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 from typing import Any

@@ -1,7 +1,5 @@
 """``/v1/discovery``: the catalog in Prometheus' ``http_sd`` format (Lictor extension)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.reads.instances import CatalogInstances

@@ -1,7 +1,5 @@
 """``GET /v1/connect/enforcement``: whether the proxies have applied what is stored (Lictor extension)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

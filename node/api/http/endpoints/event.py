@@ -5,8 +5,6 @@ which every agent can read. The last :data:`EVENTS_MAX` are kept. The key's flag
 milliseconds on the servers' clock. Agents up to 0.11.0 store 0 there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import time

@@ -4,8 +4,6 @@ Counters and timings appear under Lictor's name and, if Consul has an equivalent
 its unit and type: a summary in milliseconds where Lictor has a histogram in seconds.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

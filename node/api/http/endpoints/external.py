@@ -1,7 +1,5 @@
 """``GET /v1/mesh/external``: external nodes, their checks, and the agent that runs each (Lictor extension)."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """``/v1/operator/federation``: the links to other datacenters (a Lictor extension)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import OPERATOR_READ, Context, Routes

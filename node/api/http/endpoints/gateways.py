@@ -1,7 +1,5 @@
 """Gateway information: the ``Status`` of gateway entries, a gateway's services, and a service's gateways."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """``/v1/health``: instances and the health checks that apply to them."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turns the intentions in a request into those that a write would store, without writing them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

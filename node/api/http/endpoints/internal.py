@@ -1,7 +1,5 @@
 """``/v1/internal``: the endpoints that Consul's web UI uses for service summaries and topology."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from functools import partial
 from typing import Any, TypedDict

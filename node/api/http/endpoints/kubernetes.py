@@ -1,7 +1,5 @@
 """``/v1/internal/kubernetes``: the Services and pods from which the servers derive routes (Lictor extension)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.reads.reading import query_response, read

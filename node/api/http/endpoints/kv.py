@@ -1,7 +1,5 @@
 """``/v1/kv``: keys and values, with check-and-set and locks."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Which cluster the hosts follow; see `node.backend.protocol.lineage`."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import ACL_WRITE, OPERATOR_WRITE, Context, Routes

@@ -1,7 +1,5 @@
 """``GET /v1/mesh/nodes``: which nodes are alive, and who leads (Lictor extension)."""
 
-from __future__ import annotations
-
 import time
 from typing import NotRequired, TypedDict
 

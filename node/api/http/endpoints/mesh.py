@@ -1,7 +1,5 @@
 """``/v1/mesh``: live traffic between services (Lictor extension)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import uuid

@@ -1,7 +1,5 @@
 """``GET /v1/mesh/status``: a summary of the mesh and its problems, worst first (Lictor extension)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

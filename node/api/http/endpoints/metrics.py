@@ -1,7 +1,5 @@
 """This node's metrics, in Prometheus format or Consul's JSON, and the state of its background jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -1,7 +1,5 @@
 """``/v1/operator/migration``: the endpoints behind ``lictor migrate`` (Lictor extension)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """``/v1/agent/monitor``: streams the log of the agent, or of one of its sidecars and gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

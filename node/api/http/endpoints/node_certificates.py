@@ -1,7 +1,5 @@
 """Join tokens for new hosts, expelling hosts, HTTPS certificates, and node CA rotation (Lictor extensions)."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

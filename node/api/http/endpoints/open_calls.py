@@ -1,7 +1,5 @@
 """``GET /v1/agent/open-calls``: what a drain is waiting for (Lictor extension)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import FILTER, Context, Routes

@@ -1,7 +1,5 @@
 """``/v1/openapi.json``: the OpenAPI document, generated from the route table."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any, Never
@@ -13,6 +11,8 @@ from node.api.http.requests.context import OPEN, Context, Route, Routes
 from node.api.http.responses.respond import json_response
 from node.observability.traffic.pairs import Time
 from node.tasks import LOADING
+lazy from node.api.http.endpoints.openapi_names import with_released_names
+lazy from node.api.http.endpoints.table import all_routes
 
 routes = Routes("openapi", read=OPEN)
 _PARAMETER = re.compile(r"\{(\w+)(?::[^{}]*(?:\{[^{}]*\}[^{}]*)*)?\}")
@@ -117,9 +117,6 @@ def _media(kind: Any) -> str:
 
 @cache
 def _document(version: str) -> dict[str, Any]:
-    from node.api.http.endpoints.openapi_names import with_released_names
-    from node.api.http.endpoints.table import all_routes
-
     return with_released_names(describe(all_routes(), version))
 
 

@@ -4,8 +4,6 @@ A component is named after its class. If two classes share a name, msgspec adds 
 whenever a module moves. So give each new class a name of its own, and do not rename a class that is published.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.api.http.endpoints import agent, internal

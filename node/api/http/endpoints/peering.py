@@ -1,7 +1,5 @@
 """``/v1/peering``: peerings with other clusters, and the services that are exported to and imported from them."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """``GET /v1/mesh/ports``: whether other hosts can reach this host's sidecars (Lictor extension)."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

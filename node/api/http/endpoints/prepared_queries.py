@@ -1,7 +1,5 @@
 """``/v1/query``: managing and executing prepared queries."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from aiohttp import web

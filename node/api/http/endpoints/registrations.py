@@ -1,7 +1,5 @@
 """Request bodies of catalog writes (``/v1/catalog`` and ``/v1/txn``), and their conversion to rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

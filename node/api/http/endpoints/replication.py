@@ -1,7 +1,5 @@
 """Replication from the primary datacenter: ``/v1/acl/replication``, and Lictor's endpoints to control it."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 import msgspec

@@ -1,7 +1,5 @@
 """``/v1/connect/revocations``: revoked identities and certificates (Lictor extension)."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

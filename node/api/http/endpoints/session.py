@@ -1,7 +1,5 @@
 """``/v1/session``: sessions, which hold locks until their node fails, a check fails or their TTL expires."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node's effective settings, and those that the cluster owns."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import ACL_WRITE, AGENT_READ, Context, Routes

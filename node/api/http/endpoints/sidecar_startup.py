@@ -1,7 +1,5 @@
 """What a sidecar or gateway needs before it registers, and why it could not start (Lictor extensions)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

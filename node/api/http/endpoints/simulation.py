@@ -1,7 +1,5 @@
 """``PUT /v1/mesh/simulate``: what a change of intentions would do to the observed calls (Lictor extension)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from itertools import groupby

@@ -1,7 +1,5 @@
 """``/v1/snapshot``: streams snapshots of the cluster state, for backup and restore."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile
@@ -28,6 +26,7 @@ from raftstate.errors import SnapshotDamaged
 from raftstate.model.reason_codes import ORIGINAL_HEADER, OUTCOME_HEADER
 from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 from raftstate.model.wire import Wire
+lazy from raftstate.storage.archive import ArchiveWriter, SnapshotReader
 
 log = logging.getLogger("lictor.http")
 
@@ -41,8 +40,6 @@ _INTERRUPTIONS = (Unreachable, TimedOut, Stopped)
 @routes.add("GET", "/v1/snapshot", response=bytes, streams=True)
 async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Save a snapshot in Consul's archive format. With ``?stale``, any server takes it, even without a quorum."""
-    from raftstate.storage.archive import ArchiveWriter  # imports tarfile, which few agents need
-
     stale = "stale" in request.query and "consistent" not in request.query
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
@@ -160,8 +157,6 @@ async def _time_limit() -> AsyncIterator[None]:
 
 
 async def _unpacked(request: web.Request) -> AsyncIterator[bytes]:
-    from raftstate.storage.archive import SnapshotReader
-
     reader = SnapshotReader("the body", advice="nothing was changed")
     try:
         while chunk := await _chunk(request):

@@ -1,7 +1,5 @@
 """All endpoints of the API, in matching order."""
 
-from __future__ import annotations
-
 import importlib
 
 from node.api.http.requests.context import Route

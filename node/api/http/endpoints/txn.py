@@ -1,7 +1,5 @@
 """``PUT /v1/txn``: up to 128 operations, applied atomically."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NotRequired, TypedDict
 

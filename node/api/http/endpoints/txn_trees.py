@@ -3,8 +3,6 @@
 The log cannot be sliced, and every server would remember the values as the outcome of a request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Consul endpoints that Lictor does not support, each with an alternative. Last in the route table."""
 
-from __future__ import annotations
-
 from typing import Never
 
 from aiohttp import web

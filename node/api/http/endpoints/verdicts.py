@@ -1,7 +1,5 @@
 """``PUT /v1/mesh/verdicts``: ``intentions/check`` for many pairs of services, for the web UI (Lictor extension)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypedDict
 

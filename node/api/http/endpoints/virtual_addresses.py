@@ -1,7 +1,5 @@
 """``/v1/internal/service-virtual-ip``: addresses that operators assign to services for transparent proxies."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 from aiohttp import web

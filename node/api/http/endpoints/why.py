@@ -1,7 +1,5 @@
 """``GET /v1/mesh/why`` and ``/v1/mesh/outside``: what blocks calls or ingress routes (Lictor extensions)."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

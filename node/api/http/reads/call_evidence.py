@@ -1,7 +1,5 @@
 """Reads what a datacenter knows about the calls to some services, as far as the request's token may see it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import batched
 

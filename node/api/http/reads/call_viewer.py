@@ -1,7 +1,5 @@
 """Which observed calls a token may see in a prediction, and what it is told about the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The rows of a prediction for changed configuration entries."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Iterator

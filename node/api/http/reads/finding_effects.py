@@ -1,7 +1,5 @@
 """The rows of a prediction for the changed fields that it cannot judge, and for targets without healthy instances."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A single read would block the server's event loop long enough to delay Raft heartbeats.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice
 

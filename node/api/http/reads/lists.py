@@ -1,7 +1,5 @@
 """Responses that are JSON lists. They are rendered page by page, and a long one only as fast as its client reads."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import zlib

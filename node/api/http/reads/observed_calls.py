@@ -1,7 +1,5 @@
 """Reads the body of ``/v1/mesh/seen`` in pages, because a whole record would stall the nodes that it passes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ A watch keeps waiting, because clients back off for minutes after a few errors. 
 because its holder must stop. Clients count their retries, so further reads of that lock do not fail at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

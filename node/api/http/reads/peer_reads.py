@@ -1,7 +1,5 @@
 """``?peer=``: catalog and health reads of what a peer exports to this cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

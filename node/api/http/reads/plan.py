@@ -1,7 +1,5 @@
 """Decides how a read is served, before anything is read."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

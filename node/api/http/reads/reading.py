@@ -1,7 +1,5 @@
 """The read path shared by all read endpoints: blocking, staleness and headers, for any source."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeForm, cast
 

@@ -3,8 +3,6 @@
 An expression with an unknown field would never match, and its empty result would look like a valid one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 from time import perf_counter

@@ -1,7 +1,5 @@
 """Reads from the other datacenters that share this one's intentions and configuration entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

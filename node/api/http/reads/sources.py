@@ -3,8 +3,6 @@
 Each source returns only what the request's token may read. `node.api.http.reads.reading.read` does the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any

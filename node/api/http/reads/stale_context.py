@@ -1,7 +1,5 @@
 """Lets a handler run without a leader, on the state that any server has."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """What a tap on a service cannot see. The caller has checked that the token may write the service."""
 
-from __future__ import annotations
-
 from node.api.http.requests.context import Context
 from node.backend.selection.gateways import entries_of
 from node.errors import Refused

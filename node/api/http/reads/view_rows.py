@@ -1,7 +1,5 @@
 """The rows of a view as a query's result, for ``?cached`` reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter, itemgetter
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The rows of a prediction for the calls through a wildcard to hosts that have their own ``Destination``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Buffered request bodies, and the exception that a handler raises to park (suspend) a blocking query."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Detects requests that a web page may have forged: cross-site writes, and DNS rebinding."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Exceptions that become error responses: a status code and plain text, as in Consul."""
 
-from __future__ import annotations
-
 UNKNOWN_PATH = "Invalid URL path: not a recognized HTTP API endpoint"
 
 

@@ -4,8 +4,6 @@ The rules come from Consul's "Consistency Modes", "Blocking Queries" and "Filter
 its public clients.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Permission checks for handlers, and the request keys that hold the token and what was checked."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.requests.context import DENIAL

@@ -4,8 +4,6 @@ A message may quote its input escaped, percent-encoded or truncated, so this mat
 stored values (`raftstate.model.values.private_keys`). It may also remove words next to a key.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from urllib.parse import unquote

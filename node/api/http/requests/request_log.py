@@ -4,8 +4,6 @@ Some clients discard error responses, so the log may be the only place where a r
 Query strings, headers and bodies are never logged, because they can contain secrets.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time

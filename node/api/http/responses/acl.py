@@ -1,7 +1,5 @@
 """Tokens, policies, roles, auth methods and binding rules."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 from msgspec import UNSET, UnsetType, field

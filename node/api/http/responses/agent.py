@@ -1,7 +1,5 @@
 """Response types for the agent's own state, cluster members and network coordinates."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from node.api.http.responses.common import Empty

@@ -3,8 +3,6 @@
 A type derived from a model type declares only the fields that differ.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, TypedDict
 
 from msgspec import UNSET, UnsetType, field

@@ -1,7 +1,5 @@
 """The discovery chain."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NotRequired, TypedDict
 
 from raftstate.model.proxy.plan import Sticky

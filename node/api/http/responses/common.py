@@ -4,8 +4,6 @@ A response has its own type if its fields differ from the model's row. Fields ha
 `raftstate.model.wire.from_fields_of` can copy their values from a row.
 """
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 import msgspec

@@ -1,7 +1,5 @@
 """Response types for the trust bundle, the CA and intentions."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 import msgspec

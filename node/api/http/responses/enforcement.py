@@ -1,7 +1,5 @@
 """The response of ``/v1/connect/enforcement``, and how the datacenters' results become one. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 

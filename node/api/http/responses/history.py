@@ -1,7 +1,5 @@
 """The responses of ``/v1/history``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.protocol.audit_log_rpcs import Actor

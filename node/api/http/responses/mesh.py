@@ -1,7 +1,5 @@
 """The live traffic of the mesh."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal

@@ -1,7 +1,5 @@
 """Response types for peerings, and for exported and imported services."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from node.backend.protocol.peering_rpcs import PeerCopy, PeerLinkStatus, state_of

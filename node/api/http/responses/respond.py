@@ -1,7 +1,5 @@
 """Builds responses in Consul's format: JSON, an empty 200, and query headers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

@@ -3,8 +3,6 @@
 Consul returns ``null`` for some empty fields and omits others. Clients that compare rows depend on this.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import UNSET

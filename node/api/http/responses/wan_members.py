@@ -1,7 +1,5 @@
 """The servers of other datacenters, in the formats of Consul's WAN gossip pool: members and network coordinates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.api.http.responses.agent import ALIVE, FAILED, Coordinate, DatacenterCoords, MemberRow

@@ -1,7 +1,5 @@
 """Forwards API requests for a datacenter that still runs Consul. Consul checks the request's token."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

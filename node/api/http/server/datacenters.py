@@ -1,7 +1,5 @@
 """Requests for another datacenter: the usual handler runs with a context whose backend is that datacenter's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ It reads the request itself, because an unknown token is denied before any handl
 has only an ID, a server looks up the name (`node.observability.audit_log.objects.named`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What follows from a route and a method alone, so that no request has to compute it."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.api.http.requests.context import OPEN, Route

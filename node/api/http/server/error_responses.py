@@ -1,7 +1,5 @@
 """Converts exceptions to plain-text responses."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

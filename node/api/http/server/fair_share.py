@@ -1,7 +1,5 @@
 """Each HTTP handler runs as a `Work` of its client and token, within this node's configured rate limits."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from aiohttp import web

@@ -4,12 +4,9 @@
 the handler runs. A step that rejects the request raises an exception.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -27,9 +24,7 @@ from node.api.http.server.screening import load_filter_parser, screen
 from node.backend.acl.token_versions import with_current_tokens
 from node.backend.protocol.callers import ActingFor
 from raftstate.model.values.input_warnings import WarningsTo
-
-if TYPE_CHECKING:
-    from node.api.http.server.datacenters import OtherDatacenters
+lazy from node.api.http.server.datacenters import OtherDatacenters
 
 
 class Pipeline:
@@ -89,8 +84,6 @@ class Pipeline:
 
     @cached_property
     def _other_datacenters(self) -> OtherDatacenters:
-        from node.api.http.server.datacenters import OtherDatacenters  # imported late: most clusters have no links
-
         return OtherDatacenters(self._ctx)
 
 

@@ -1,7 +1,5 @@
 """What is recorded about a request: its caller, its warnings, the metrics, the request log and the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, cast

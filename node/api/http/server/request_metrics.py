@@ -1,7 +1,5 @@
 """Metrics of the HTTP API: requests by route and status, and how long they took."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

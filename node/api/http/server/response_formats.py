@@ -1,7 +1,5 @@
 """JSON response formats that a client can request: indented (``?pretty``) or compressed (``Accept-Encoding``)."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The checks of a request that need neither its token nor its route."""
 
-from __future__ import annotations
-
 import re
 
 from aiohttp import web

@@ -3,8 +3,6 @@
 The files contain no cluster data. The UI fetches everything from the API with the user's token.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """Translates Kubernetes' names in requests: a service account to its identity, and a Service to its mesh name."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Any

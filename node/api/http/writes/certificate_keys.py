@@ -3,9 +3,7 @@
 A server encrypts each secret before it reaches the log. A later write that omits a secret keeps the stored value.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -17,9 +15,7 @@ from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.entries.kinds.certificates import INLINE_CERTIFICATE
 from raftstate.entries.kinds.certificates import KEY_FIELD as FIELD
 from raftstate.state.commands import Batch, SetConfigEntry
-
-if TYPE_CHECKING:
-    from node.backend.interface import Reads
+lazy from node.backend.interface import Reads
 
 
 async def with_sealed_keys(backend: Reads, command: Any) -> Any:

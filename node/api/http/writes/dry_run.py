@@ -1,7 +1,5 @@
 """Dry runs of a batch: runs the leader's and the state machine's validation on a scratch copy of the state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

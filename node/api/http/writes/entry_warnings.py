@@ -1,7 +1,5 @@
 """Collects the state that `raftstate.entries.lint` needs, limited to what the request's token may read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial
@@ -29,6 +27,7 @@ from raftstate.entries.port_uses import port_uses, undeclared
 from raftstate.model.rows.certificates import CARoots
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
+lazy from node.security.ca.name_constraints import forbidden_hosts
 
 
 async def warnings_of(ctx: Context, commands: Sequence[Any]) -> list[str]:
@@ -111,8 +110,6 @@ async def _forbidden_hosts(ctx: Context, gateways: dict[tuple[str, str], tuple[s
     roots = (await ctx.backend.query("connect.roots", {})).decode(CARoots).roots
     if not (chain := next((root.external_chain for root in roots if root.active), "")):
         return []
-    from node.security.ca.name_constraints import forbidden_hosts
-
     warnings = []
     for (kind, name), names in gateways.items():
         if hosts := await asyncio.to_thread(forbidden_hosts, chain, names):

@@ -1,7 +1,5 @@
 """Warns of writes that Envoy cannot follow, or can apply only by closing connections that are still allowed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 A retried request gets the same UUIDs, because the state machine rejects a different command with the same request ID.
 """
 
-from __future__ import annotations
-
 import uuid
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Paths that are read literally, in writes. With ``?refuse-stars``, the web UI gets the commands' refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

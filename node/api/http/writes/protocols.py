@@ -8,8 +8,6 @@ validated as in Consul, where the service's defaults must be written first.
 Validation happens where writes arrive, so data that is already stored keeps working and can be changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turns a revocation into commands for the state machine, and finds what it matches."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

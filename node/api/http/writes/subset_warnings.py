@@ -1,7 +1,5 @@
 """Warns of subsets that will have no instances. Consul checks only a filter's syntax, so they must be accepted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the services that declare themselves as ``tcp``, to which HTTP permissions for ``*`` apply all the same."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.api.http.reads.instances import CatalogInstances

@@ -1,7 +1,5 @@
 """Access control of writes: the token's permissions are checked for each command."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

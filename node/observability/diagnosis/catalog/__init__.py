@@ -3,8 +3,6 @@
 This module has the relations that say where the cause of a symptom must be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.observability.diagnosis.cases import Case

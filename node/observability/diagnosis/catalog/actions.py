@@ -1,7 +1,5 @@
 """The codes for automatic actions that cannot be taken back."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import NOTE, WARNING, Code
 
 AUTOMATIC_ACTION = Code(

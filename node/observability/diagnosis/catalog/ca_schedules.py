@@ -1,7 +1,5 @@
 """The codes for the expiry and the automatic rotation of the two CAs."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import DEGRADED, NOTE, WARNING, Code
 
 ROOT_EXPIRES = Code(

@@ -1,7 +1,5 @@
 """The codes for calls that fail, from the traffic counters and from the failure streaks that proxies report."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import ALL_CALLS, CALLS, NODE, OBJECT, SERVICE, UPSTREAM, WHOLE_SERVICE
 from node.observability.diagnosis.catalog.cluster import CLOCK_SKEW

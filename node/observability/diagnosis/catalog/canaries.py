@@ -1,7 +1,5 @@
 """The codes for canary rollouts."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import NOTE, WARNING, Code
 
 CANARY_RUNNING = Code(

@@ -1,7 +1,5 @@
 """The codes for declared objects: services, upstreams, gateways, routes, certificates and other entries."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import CALLS, CLUSTER, NODE, OBJECT, PROXY, SERVICE, WHOLE_SERVICE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN, PEERING_TERMINATED

@@ -1,7 +1,5 @@
 """The code for a proxy that has not applied what is stored."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import DEGRADED, Code
 
 PROXY_BEHIND = Code(

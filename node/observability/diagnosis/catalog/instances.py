@@ -1,7 +1,5 @@
 """The codes for instances and their proxies."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import CALLER, NODE, PROXY, SERVICE, WHOLE_SERVICE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN

@@ -1,7 +1,5 @@
 """The codes for background jobs."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import DEGRADED, Code
 
 JOB_FAILING = Code(

@@ -1,7 +1,5 @@
 """The codes for overloaded servers."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import WARNING, Code
 
 _CALLERS = "list the costliest callers: lictor operator callers"

@@ -1,7 +1,5 @@
 """The codes for names that mean something other than they seem to."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.findings import WARNING, Code
 
 _CASE = "docs/reference/http-api.md#the-case-of-names"

@@ -1,7 +1,5 @@
 """The codes that only ``lictor why`` reports: what blocks one path, and what its probes found."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import NODE, PROXY, SERVICE
 from node.observability.diagnosis.catalog.calls import (

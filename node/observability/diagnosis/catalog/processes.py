@@ -1,7 +1,5 @@
 """The codes for Lictor's own processes, and their systemd units."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import ANYWHERE, NODE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN, QUORUM_LOST

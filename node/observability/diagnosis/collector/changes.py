@@ -1,7 +1,5 @@
 """Reads the history for a diagnosis: the recent changes to the objects that ``lictor why`` blames."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Finds the instances at the ends of a path."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, TypeForm
 
@@ -28,6 +26,7 @@ from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import default_port_name, port_reference
 from raftstate.model.values.filter import BadFilter
 from raftstate.model.values.identity import Identity
+lazy from proxy.identity.peer import Revoked
 
 
 @dataclass(frozen=True)
@@ -67,8 +66,6 @@ async def statuses_of(
     ``instance`` selects a single instance. For an external service, its terminating gateways are returned in
     place of the instances and sidecars.
     """
-    from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
-
     apps, proxies = await gather(
         instances_of(collector, service), rows_of(collector, "health.connect", list[InstanceHealth], service=service)
     )

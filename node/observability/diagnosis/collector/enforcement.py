@@ -1,7 +1,5 @@
 """Collects the proxies that have not applied the stored intentions or revocations."""
 
-from __future__ import annotations
-
 import asyncio
 
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, ProxyProblem, State, get_enforcement

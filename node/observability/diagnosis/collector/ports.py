@@ -1,7 +1,5 @@
 """Reads the port tables from which the callers' agents route a port; see `node.agent.proxy_config.port_tables`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from node.backend.fairness.subtasks import gather

@@ -1,7 +1,5 @@
 """Probes the instances at the end of a path."""
 
-from __future__ import annotations
-
 import msgspec
 
 from node.backend.fairness.subtasks import gather

@@ -1,7 +1,5 @@
 """Collects the far side of a path between clusters, and explains the gaps that links and ACLs leave."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -28,6 +26,7 @@ from raftstate.model.values.clusters import describe_cluster, peer_of, qualified
 from raftstate.model.values.filter import BadFilter
 from raftstate.model.values.identity import Identity
 from raftstate.state.exports import applies_routing, exported_splits
+lazy from proxy.identity.peer import Revoked
 
 
 @dataclass
@@ -43,8 +42,6 @@ class RemoteCallees:
 
 async def remote_caller_gap(collector: Collector, caller: Identity) -> Finding | None:
     """Return why this cluster's sidecars reject the certificate of a caller in another cluster, if they do."""
-    from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
-
     trusted = await collector.linked_trust()
     if all(row.cluster != caller.cluster for row in trusted):
         return codes.CLUSTER_NOT_TRUSTED(place=describe_cluster(caller.cluster))

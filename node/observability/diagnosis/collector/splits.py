@@ -1,7 +1,5 @@
 """Follows a plan to the targets of a path's calls. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -13,6 +11,7 @@ from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
 from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, Split, SplitterNode, Target
 from raftstate.model.rows.peering import ExportedSplit
+lazy from proxy.router.routes import as_routed, route_of
 
 
 @dataclass(frozen=True)
@@ -48,8 +47,6 @@ def splits_of(plan: Plan, destination: str, port: str, request_line: tuple[str, 
     """Return where the calls go, and the entry that routes them there."""
     if plan.error or not plan.nodes:
         return [Leg(100.0, (Target("", destination, port=port or msgspec.UNSET),))], ""
-    from proxy.router.routes import as_routed, route_of  # imported late: agents do not route requests
-
     request = (
         RequestView(request_line[0].encode(), request_line[1].encode(), NO_HEADERS)
         if request_line is not None

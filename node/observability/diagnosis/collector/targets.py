@@ -1,7 +1,5 @@
 """Explains why a target has no instances, or why an instance that only warns gets no calls. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

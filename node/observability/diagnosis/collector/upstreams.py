@@ -1,7 +1,5 @@
 """Finds where a caller's upstreams lead."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from node.backend.selection.proxy_mode import outbound_port

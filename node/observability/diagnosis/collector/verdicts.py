@@ -1,7 +1,5 @@
 """Decides whether the intentions allow a path's calls."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 

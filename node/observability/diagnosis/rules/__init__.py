@@ -15,8 +15,6 @@ Besides what ``docs/reference/diagnostics.md`` lists, no rule detects:
   ports with a second
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from node.observability.diagnosis.evidence import Evidence

@@ -1,7 +1,5 @@
 """Reports what has happened automatically in the last day, and what the leader holds back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

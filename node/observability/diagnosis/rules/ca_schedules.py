@@ -1,7 +1,5 @@
 """Announces the automatic rotations of the CAs, and warns where one does not happen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.backend.protocol.ca_rpcs import MESH, NODE, CaSchedule

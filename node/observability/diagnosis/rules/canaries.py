@@ -1,7 +1,5 @@
 """Rules about canary rollouts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The rules for servers, agents, and links to other clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from functools import partial

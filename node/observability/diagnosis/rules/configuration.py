@@ -1,7 +1,5 @@
 """The rules for services, upstreams and entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -39,6 +37,7 @@ from raftstate.model.values.clusters import describe_cluster, peer_of, split_qua
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.pods import object_of
 from raftstate.state.intentions import describe
+lazy from node.security.tls import fingerprints
 
 
 def about(key: Key) -> dict[str, Any]:
@@ -236,10 +235,6 @@ def exposed_keys(evidence: Evidence) -> Iterator[Finding]:
     exposed = evidence.exposed_keys or ()
     yield from (codes.KEY_EXPOSED(kind=item.kind, name=item.name) for item in exposed if not item.public_keys)
     if public_keys := {key for item in exposed for key in item.public_keys}:
-        from node.security.tls import (
-            fingerprints,  # imports `cryptography`, which client agents do not otherwise need
-        )
-
         for (kind, name), entry in sorted(evidence.entries.items()):
             texts = "\n".join(text for _, text in certificate_fields(kind, entry))
             if public_keys.intersection(fingerprints.certificate_fingerprints(texts)):

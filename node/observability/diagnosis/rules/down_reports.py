@@ -1,7 +1,5 @@
 """Quotes what a node that is down has last said about itself, in place of a guess."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.protocol.down_rpcs import DownReport

@@ -1,7 +1,5 @@
 """Rules about proxies that have not applied what is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason

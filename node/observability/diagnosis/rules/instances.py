@@ -1,7 +1,5 @@
 """The rules for instances, and for what their proxies report about themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any

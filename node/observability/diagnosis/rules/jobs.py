@@ -1,7 +1,5 @@
 """Rules about the background jobs of nodes and proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.observability.diagnosis.catalog.jobs import JOB_FAILING

@@ -1,7 +1,5 @@
 """Hosts and servers that do not belong together; see `node.backend.protocol.lineage`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

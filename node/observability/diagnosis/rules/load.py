@@ -1,7 +1,5 @@
 """The rules for overloaded servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from node.backend.overload.callers import cost_s

@@ -1,7 +1,5 @@
 """The rules for names and paths that do not mean what they seem to, such as names that differ only in case."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

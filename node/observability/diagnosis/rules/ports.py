@@ -1,7 +1,5 @@
 """The rules for ports: those that are used but not declared or no longer open, and defaults that differ."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from node.observability.diagnosis.cases import Case

@@ -1,7 +1,5 @@
 """The rules for Lictor's own processes. Commands also apply them on a host whose agent is down."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from dataclasses import replace

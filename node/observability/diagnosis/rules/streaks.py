@@ -9,8 +9,6 @@ cause. gRPC streams that are cancelled before their headers, and other requests 
 hung application.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

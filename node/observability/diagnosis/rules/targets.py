@@ -1,7 +1,5 @@
 """The rules for calls that never reach the mesh: failed lookups, and failed connections that leave it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

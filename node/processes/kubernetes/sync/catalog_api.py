@@ -1,7 +1,5 @@
 """An asynchronous client for the agent's API, because catalog sync holds many blocking queries."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Writes a cluster's Services, its ClusterIPs and the problems of its sync to the catalog."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Iterable, Mapping, Sequence
 

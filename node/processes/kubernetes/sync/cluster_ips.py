@@ -4,8 +4,6 @@ They serve the namespaces that 0.5.0 has set up, until those are migrated; see `
 A port without a route leaves the mesh, and kube-proxy handles it as it does without sidecars.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The Kubernetes objects that catalog sync follows, and which Services their changes affect."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Converts a Kubernetes Service to the instances that represent it in the catalog. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Writes the catalog's selected services to one Kubernetes namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Iterable

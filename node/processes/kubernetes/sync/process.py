@@ -4,8 +4,6 @@ Each replica is an instance of the service ``k8s-sync-CLUSTER``, and writes unle
 lock, that needs no write while nothing changes. Two replicas may overlap briefly, and then write the same state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Converts a Service to the row from which the servers derive its routes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 
 from node.processes.kubernetes.objects import EndpointSlice, Service

@@ -7,8 +7,6 @@ annotation and no instances gets the default weight and metadata, but is not syn
 ``service-sync`` is invalid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

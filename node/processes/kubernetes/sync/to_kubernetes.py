@@ -1,7 +1,5 @@
 """Plans the Service and the EndpointSlices that represent one of the catalog's services in Kubernetes. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator, Sequence

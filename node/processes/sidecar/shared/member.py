@@ -1,7 +1,5 @@
 """One sidecar of a shared proxy. It is started again whenever it fails, and its failures affect no other."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

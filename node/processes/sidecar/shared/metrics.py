@@ -1,7 +1,5 @@
 """``-metrics-addr`` of a shared proxy: the metrics of all its sidecars on one page."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping
 

@@ -4,8 +4,6 @@ The memory of removed sidecars is reused, but not returned to the system. A side
 prevent a reload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

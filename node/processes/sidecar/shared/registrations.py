@@ -1,7 +1,5 @@
 """Follows the sidecars that are registered with the agent, with a blocking query."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """The shared proxy's resolved settings, and which sidecars they select."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

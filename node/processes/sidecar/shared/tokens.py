@@ -1,7 +1,5 @@
 """How a shared proxy gets the ACL token of each of its services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol

@@ -5,8 +5,6 @@ group, as from Ctrl-C or ``kill %1``, therefore reaches it directly, and only a 
 forwarded. The kernel does not tell the two apart, so a witness process in the same group does.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Selects the ACME account for an entry: there is one for each directory and external key ID. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftstate.entries.kinds.acme_certificate import AcmeEntry

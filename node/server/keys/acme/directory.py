@@ -1,7 +1,5 @@
 """ACME client: accounts, orders and renewal information (RFC 8555, RFC 9773)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

@@ -3,8 +3,6 @@
 A leader that crashes can leave TXT records behind, which are harmless.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

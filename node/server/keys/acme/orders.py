@@ -4,8 +4,6 @@ A new leader restarts unfinished orders with the same account. Listeners keep se
 its replacement has been issued.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -38,6 +36,8 @@ from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import Command, DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
+lazy from node.server.keys.acme import dns_challenge
+lazy from node.server.keys.acme.directory import Directory, new_account_key, signing_request
 
 log = logging.getLogger("lictor.acme")
 
@@ -279,8 +279,6 @@ class CertificateOrders:
 
         Raises NodeError, RaftError.
         """
-        from node.server.keys.acme.directory import Directory, signing_request  # imported lazily: few servers need it
-
         external_key = self._external_key(name, spec.external_account.hmac_key) if spec.external_account else ""
         directory = Directory(spec, await self._account_key(spec), external_key, self._proxy, self._proxy_environment)
         current = self._row(name)
@@ -313,8 +311,6 @@ class CertificateOrders:
         self, name: str, settings: DnsSettings, challenges: Iterable[AcmeChallenge], cleanup: AsyncExitStack
     ) -> None:
         """Publish the records of DNS-01 challenges until ``cleanup`` ends, and give them time to propagate."""
-        from node.server.keys.acme import dns_challenge
-
         publish: dns_challenge.Publish = partial(dns_challenge.run_hook, self._dns_hook)
         if (server := settings.rfc2136) is not None:
             publish = partial(dns_challenge.update, server, self._external_key(name, server.secret))
@@ -337,8 +333,6 @@ class CertificateOrders:
 
     async def _poll_renewal_time(self, name: str, spec: AcmeEntry, failures: int) -> None:
         """Move a renewal to the time that the CA suggests. ``failures``: how many polls have failed in a row."""
-        from node.server.keys.acme.directory import Directory
-
         row = self._row(name)
         try:
             directory = Directory(spec, await self._account_key(spec), "", self._proxy, self._proxy_environment)
@@ -357,8 +351,6 @@ class CertificateOrders:
 
     async def _account_key(self, spec: AcmeEntry) -> str:
         """Return the account key. A new key is stored before its first use."""
-        from node.server.keys.acme.directory import new_account_key
-
         async with self._accounts_lock:
             rows = self._store().of(AcmeAccounts).rows.values()
             account = account_for(spec, [row for row in rows if self._can_decrypt(row.id, row.sealed_key)])

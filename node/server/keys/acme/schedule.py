@@ -1,7 +1,5 @@
 """When certificates are ordered, renewed and retried. Pure. Times are in seconds since the epoch."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from email.utils import parsedate_to_datetime

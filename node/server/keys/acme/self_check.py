@@ -1,7 +1,5 @@
 """Self-check: verifies that gateways serve the challenges before the CA tries, because CAs rate-limit failures."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Signed requests to an ACME CA (RFC 8555, section 6), retried after temporary failures."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

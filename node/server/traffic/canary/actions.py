@@ -1,7 +1,5 @@
 """What an operator can do to a rollout. Pure. Each action can be repeated, and raises Refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Whether a canary is worse than the stable version, by enough to matter and by more than chance explains. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from math import exp, lgamma, sqrt
 from typing import NamedTuple

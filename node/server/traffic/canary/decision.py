@@ -1,7 +1,5 @@
 """The next state of a rollout, from its stored state and one observation. Pure."""
 
-from __future__ import annotations
-
 from math import ceil
 
 import msgspec

@@ -3,8 +3,6 @@
 Of the resolver, a rollout owns only ``DefaultSubset``, and its three subsets with their failover.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

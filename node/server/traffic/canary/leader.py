@@ -1,7 +1,5 @@
 """The leader's part: it serves operators' requests, observes the active rollouts, and stores each decision."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

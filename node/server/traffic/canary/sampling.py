@@ -1,7 +1,5 @@
 """Turns the agents' cumulative counts into samples. Pure."""
 
-from __future__ import annotations
-
 from node.observability.traffic.breakdown import NodeCounts, SubsetReports
 from node.server.traffic.canary.entries import CANARY, FALLBACK, STABLE, SUBSETS
 from raftstate.model.rows.canary import Sample

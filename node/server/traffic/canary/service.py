@@ -1,7 +1,5 @@
 """What the replicated state holds about one service, and the commands that change its rollout. Pure."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

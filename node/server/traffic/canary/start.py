@@ -1,7 +1,5 @@
 """Checks that a service can have a rollout, and plans it. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Reads the warm-up and the margins of a new rollout. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -10,8 +10,6 @@ So one slow period that is shorter than the warm-up never rolls it back. A canar
 after at most the warm-up and two more rounds.
 """
 
-from __future__ import annotations
-
 from math import ceil
 
 from msgspec import UnsetType

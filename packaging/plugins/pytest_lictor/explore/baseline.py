@@ -9,8 +9,6 @@ Concurrent calls change places, so a call is identified by what it asks for. Of 
 Only calls with the same name are told apart by their order.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The record of a call, and the names of calls and faults. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field

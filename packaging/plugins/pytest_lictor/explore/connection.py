@@ -1,7 +1,5 @@
 """One connection from an app to an upstream: detects its protocol, and ends both sides."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

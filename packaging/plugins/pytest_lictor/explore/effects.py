@@ -1,7 +1,5 @@
 """What a fault does to a call. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The loop that a test sees, and its verdict."""
 
-from __future__ import annotations
-
 import os
 import time
 import warnings

@@ -1,7 +1,5 @@
 """Joins the relay and the explorations to one mesh."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

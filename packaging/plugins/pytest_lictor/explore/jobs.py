@@ -4,8 +4,6 @@ The relay does not know why an app makes a call, only when. A call in a pause be
 That is evidence and no proof, so what this module finds leads to warnings.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 

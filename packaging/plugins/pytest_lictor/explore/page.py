@@ -1,7 +1,5 @@
 """The result of a search, as one HTML file without scripts. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from html import escape

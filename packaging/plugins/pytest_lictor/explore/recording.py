@@ -1,7 +1,5 @@
 """Decides which call gets which fault. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from pytest_lictor.explore.calls import TEST, CallId, Edge, Faults, Injection, RecordedCall, Status, format_faults

@@ -4,8 +4,6 @@ Before an app starts, its launcher sends one line of JSON to `Relay.port`, with 
 upstream. The response has the addresses that the app gets instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

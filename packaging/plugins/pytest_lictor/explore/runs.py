@@ -1,7 +1,5 @@
 """One execution of a test's block: a `Run` has some faults, and catches the test's failure."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ The search is breadth first, and adds a fault only to a run that passed. It skip
 failing set, so the failures that it finds are minimal.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

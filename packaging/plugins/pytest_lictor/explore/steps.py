@@ -1,7 +1,5 @@
 """What a search asks for, and what it gets back. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

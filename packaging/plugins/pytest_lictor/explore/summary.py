@@ -1,7 +1,5 @@
 """The result of a search, as text. Pure."""
 
-from __future__ import annotations
-
 import json
 import traceback
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The watches of an agent's configuration."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """Mesh files: three equivalent formats, the diff against a cluster, and the changes that apply it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

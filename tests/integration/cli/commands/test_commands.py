@@ -1,7 +1,5 @@
 """Commands against a scripted agent: their requests, output and exit codes."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """Commands that run until they are stopped, as the first process of a container."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """A failed attempt to acquire a lock leaves the existing keys unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

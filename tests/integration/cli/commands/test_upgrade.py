@@ -1,7 +1,5 @@
 """`lictor upgrade`: node order, health checks between nodes, and resuming after a failure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The output of ``lictor version``, and of ``consul version`` when Lictor is invoked as ``consul``."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

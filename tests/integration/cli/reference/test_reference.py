@@ -1,7 +1,5 @@
 """The generated pages of ``docs/``, and the examples in every command's help."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

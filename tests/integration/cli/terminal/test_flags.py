@@ -1,7 +1,5 @@
 """Flag parsing: single and double dashes, clear errors, suggestions and help."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Untrusted text in command output cannot control the terminal, forge a line or crash the command."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """A command whose output cannot be written completely fails."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """Health checks: results of each kind, thresholds, limits, and that runs never overlap."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

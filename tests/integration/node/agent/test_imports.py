@@ -1,7 +1,5 @@
 """Modules that a client agent must not import at startup, since code accounts for most of its memory."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The commit that a copy of Lictor reports, and the command that adds Envoy to each kind of installation."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A program that is cancelled leaves no children, and one that exits is awaited until its output ends."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

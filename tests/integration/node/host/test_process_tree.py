@@ -1,7 +1,5 @@
 """A command is stopped together with its descendants."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

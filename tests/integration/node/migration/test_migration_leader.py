@@ -1,7 +1,5 @@
 """What the servers do on their own during and after a handover from Consul."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """When a sidecar reports its traffic, and what the reports contain."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Sequence
 from typing import Any, cast

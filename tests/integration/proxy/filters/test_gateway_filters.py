@@ -1,7 +1,5 @@
 """Address lists, forward authentication, compression and gRPC-Web, for every pair of HTTP versions."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

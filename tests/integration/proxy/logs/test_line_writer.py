@@ -1,7 +1,5 @@
 """Log output never blocks its writer: lines are dropped and counted, and the gap is reported."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

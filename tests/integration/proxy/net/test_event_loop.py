@@ -1,7 +1,5 @@
 """The sidecar's event loop keeps asyncio's guarantees on real sockets while a poller drives it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -1,7 +1,5 @@
 """The fast import of aiohttp has no side effects, and the expected modules use it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Importing the adapter has no side effects on the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

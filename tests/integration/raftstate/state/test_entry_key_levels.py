@@ -1,7 +1,5 @@
 """A key that the last release does not know requires the new feature level, whatever its value."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

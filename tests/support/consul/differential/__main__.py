@@ -1,7 +1,5 @@
 """Compares Lictor with Consul ($CONSUL_PROGRAM). Exits with 1 if a difference is not in the table."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

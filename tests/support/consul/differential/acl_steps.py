@@ -1,7 +1,5 @@
 """Steps that grant permissions, or only test them."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.steps import AGENT, KEYS, NODES, SERVICES, Choices, Step
 
 _NAMES = {

@@ -1,7 +1,5 @@
 """Starts the agents of a comparison."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator, Sequence

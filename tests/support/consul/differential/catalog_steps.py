@@ -1,7 +1,5 @@
 """Steps for the catalog, the agent's services, DNS and prepared queries."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.key_steps import transaction
 from tests.support.consul.differential.steps import (
     CHECKS,

@@ -5,8 +5,6 @@ Lictor's watches must have woken. Once the states differ, both are erased and th
 errors is not compared.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 A call passes the rows in this order. So those that need it as the client has sent it come first.
 """
 
-from __future__ import annotations
-
 from tests.support.consul.differential.reference import Deliberate
 from tests.support.consul.differential.rules import (
     acls,

@@ -1,7 +1,5 @@
 """A difference that a sequence has shown."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from tests.support.consul.differential.steps import SERVICES, Step

@@ -1,7 +1,5 @@
 """The intended changes since the last release. Each text is quoted from the changelog. Empty this after a release."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.reference import Deliberate
 
 OPT_INS: tuple[str, ...] = ()

@@ -1,7 +1,5 @@
 """Steps for keys, sessions and locks."""
 
-from __future__ import annotations
-
 import base64
 
 from tests.support.consul.differential.steps import CHECKS, KEYS, Choices, Json, Step

@@ -1,7 +1,5 @@
 """Generates the manual's list of differences from the tables."""
 
-from __future__ import annotations
-
 from cli.compiled import ROOT
 from tests.support.consul.differential.deliberate import DELIBERATE
 from tests.support.consul.life.deliberate import DELIBERATE as IN_AN_AGENTS_LIFE

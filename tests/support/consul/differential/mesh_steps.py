@@ -1,7 +1,5 @@
 """Steps for configuration entries, gateways and intentions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.support.consul.differential.catalog_steps import node_body

@@ -1,7 +1,5 @@
 """Removes from a response what is each product's own, such as IDs and indexes. Empty and absent fields are equal."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any

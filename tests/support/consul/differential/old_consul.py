@@ -1,7 +1,5 @@
 """Where Lictor follows current Consul, and so differs from Consul 1.7. Each reason names a function in Consul."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.reference import Deliberate
 from tests.support.consul.differential.rules import acls, catalog, keys
 

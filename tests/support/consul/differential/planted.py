@@ -1,7 +1,5 @@
 """For each row of the tables: steps that need the row, and a fault of Lictor in the same place."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

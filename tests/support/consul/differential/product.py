@@ -1,7 +1,5 @@
 """One agent under comparison: runs steps on it, reads its state, and erases it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

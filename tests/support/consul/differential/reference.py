@@ -4,8 +4,6 @@ A row's rule stands between a call and the reference. It may change the call, ch
 reference's state. It never sees Lictor's answer, so it cannot excuse a wrong one.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

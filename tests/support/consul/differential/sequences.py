@@ -1,7 +1,5 @@
 """Turns a seed into a sequence of steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.consul.differential.acl_steps import grant, guarded

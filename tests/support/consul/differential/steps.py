@@ -1,7 +1,5 @@
 """A step of a sequence, and the random choices from which steps are made."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A blocking query that is kept open, as a client library would keep it."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.product import Connection, Product, Reply
 from tests.support.consul.differential.steps import Step, with_parameter
 

@@ -1,7 +1,5 @@
 """Compares the life of an agent with Consul's ($CONSUL_PROGRAM). Exits with 1 if a difference is not deliberate."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

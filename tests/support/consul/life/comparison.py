@@ -1,7 +1,5 @@
 """Runs a life on both products. It compares their agents after each step, and their catalogs at the end."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

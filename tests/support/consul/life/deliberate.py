@@ -1,7 +1,5 @@
 """The deliberate differences in an agent's life. `tests.support.consul.life.comparison` applies each row."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

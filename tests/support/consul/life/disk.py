@@ -1,7 +1,5 @@
 """A small file system that a test can fill. Mounting it needs root."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

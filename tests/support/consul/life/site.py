@@ -1,7 +1,5 @@
 """A server and a client agent of one product. The client's data directory has a disk of its own."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Callable, Sequence

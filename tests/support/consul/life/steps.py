@@ -1,7 +1,5 @@
 """Turns a seed into the steps of an agent's life. They all concern one service, its sidecar and a few checks."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs Consul or Lictor with the same configuration."""
 
-from __future__ import annotations
-
 import json
 import os
 import urllib.error

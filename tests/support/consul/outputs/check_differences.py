@@ -3,8 +3,6 @@
 A rule gets a check's ``status``, its ``output``, and the messages that its target has ``received``.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Any

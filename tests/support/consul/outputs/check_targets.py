@@ -1,7 +1,5 @@
 """Servers that record what a health check sends, and respond in a given way."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

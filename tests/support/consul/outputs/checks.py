@@ -1,7 +1,5 @@
 """What each type of health check sends, and which status follows from each kind of response."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The environment and the signals that ``lock`` and ``watch`` give their children."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Compares two recordings of a subject, through its table of differences."""
 
-from __future__ import annotations
-
 import copy
 import importlib
 import json

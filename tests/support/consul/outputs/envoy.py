@@ -4,8 +4,6 @@ Today's Envoy cannot use the xDS of Consul 1.7. So for Consul, an Envoy gets onl
 static clusters with the names in Consul's discovery chains.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

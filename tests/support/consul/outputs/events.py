@@ -1,7 +1,5 @@
 """Which user events a watch passes to its handler, and when."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Watch handlers that record their input."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

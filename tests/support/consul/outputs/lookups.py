@@ -1,7 +1,5 @@
 """Which status checks get while the DNS server is silent."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Consul offers ``connect_roots`` and ``connect_leaf`` only in its Go library, so they are not compared.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The method of timed comparisons, on a simulated machine whose speed drifts."""
 
-from __future__ import annotations
-
 import math
 import random
 from functools import partial

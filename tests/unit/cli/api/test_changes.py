@@ -1,7 +1,5 @@
 """Commands that can be repeated report whether they have changed anything."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

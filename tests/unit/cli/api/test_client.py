@@ -1,7 +1,5 @@
 """The API client: bounded waiting during elections, safe retries, and an exit code for each kind of failure."""
 
-from __future__ import annotations
-
 import io
 import socket
 import threading

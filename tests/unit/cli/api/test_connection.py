@@ -1,7 +1,5 @@
 """Agent address and connection settings: flags and environment variables mean the same as in Consul's CLI."""
 
-from __future__ import annotations
-
 import http.server
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """Which cause a host's files give for an agent that does not respond."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.api.local_agent import explain_host

@@ -1,7 +1,5 @@
 """What a command does about a dead node of the local cluster: it uses another, or says how to start it."""
 
-from __future__ import annotations
-
 import json
 import os
 

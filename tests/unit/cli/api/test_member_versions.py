@@ -1,7 +1,5 @@
 """``lictor members`` and ``lictor check`` on clusters with mixed versions."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Named ports in flags, proxy files, ``lictor apply`` and ``lictor import``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which changes make a command wait, and for which proxies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``lictor acl``: token sources, and how flags map to requests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

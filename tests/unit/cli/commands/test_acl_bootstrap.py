@@ -1,7 +1,5 @@
 """``lictor acl bootstrap`` takes its secret as Consul does, or as an argument."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

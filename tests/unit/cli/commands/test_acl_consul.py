@@ -1,7 +1,5 @@
 """``consul acl`` through a symlink named ``consul``: the output that scripts parse."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """No interface takes the last group of an IPv6 address for a port."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import Mock

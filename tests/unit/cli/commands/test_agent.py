@@ -1,7 +1,5 @@
 """The startup modes of ``lictor agent``, and Consul's flags."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``lictor agent -join``: flags that contradict each other, and a host that has already joined."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When an agent reloads changed configuration files."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``lictor apply`` and ``lictor export`` with empty files, TCP services, and what older releases stored."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """``lictor apply``, ``export`` and ``connect expose`` preserve a service's JWT requirements."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

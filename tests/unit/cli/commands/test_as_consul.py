@@ -1,7 +1,5 @@
 """Output and exit codes of commands invoked as ``consul``, which scripts rely on."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

@@ -1,7 +1,5 @@
 """``-cas`` and ``-modify-index`` behave the same in ``lictor kv`` and ``lictor config``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Consul's commands: how they behave in Lictor, or why they are unsupported."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

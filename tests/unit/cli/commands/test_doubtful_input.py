@@ -1,7 +1,5 @@
 """Files and flags that are probably mistakes, but need not stop a command or an agent."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What ``lictor drain`` and ``lictor undrain`` wait for."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """``setup server`` on a host whose directory is empty, but which has backups."""
 
-from __future__ import annotations
-
 from cli.commands.setup import backups
 from node.host.directory import DATA_DIR
 

@@ -1,7 +1,5 @@
 """``lictor apply`` and ``lictor config write`` print warnings to stderr, and otherwise behave the same."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

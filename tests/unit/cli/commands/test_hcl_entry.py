@@ -1,7 +1,5 @@
 """Config entries in HCL, as written in Consul's documentation, are equivalent to their JSON form."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from contextlib import suppress

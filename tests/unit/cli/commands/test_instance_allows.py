@@ -1,7 +1,5 @@
 """An entry is not written or deleted while an allow for one of its service's instances contradicts it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

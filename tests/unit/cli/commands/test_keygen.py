@@ -1,7 +1,5 @@
 """``lictor keygen`` prints a key that the agent accepts for ``encrypt``."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """``lictor kv`` drops a key's leading slash, unless the HTTP API has stored the key only with it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``lictor login``, ``logout`` and the commands that prepare them, against an API and a provider on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import stat

@@ -1,7 +1,5 @@
 """How ``lictor status`` prints problems, and which if there are too many."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules for a systemd unit's cgroup can be loaded only by that unit, which loads them again at each restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

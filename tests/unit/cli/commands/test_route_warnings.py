@@ -1,7 +1,5 @@
 """``lictor validate`` warns where several routes together behave differently from Consul."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

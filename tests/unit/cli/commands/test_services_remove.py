@@ -1,7 +1,5 @@
 """``services remove`` deletes a service's token only in clusters that have that default."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """``lictor intentions simulate -accept``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The CLI accepts intact snapshot files and rejects damaged ones, wherever the damage is."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

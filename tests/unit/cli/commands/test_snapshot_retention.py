@@ -1,7 +1,5 @@
 """Which backups ``lictor snapshot agent`` deletes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``snapshot restore`` names the running sidecars, agents and services whose tokens the snapshot lacks."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``snapshot save`` and ``restore`` show progress, and give up on a frozen agent but not on a slow transfer."""
 
-from __future__ import annotations
-
 import http.server
 import os
 import socket

@@ -1,7 +1,5 @@
 """``snapshot restore`` lists the denials, revocations and deletions that it takes back, and how to repeat them."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import io

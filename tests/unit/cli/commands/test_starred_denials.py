@@ -1,7 +1,5 @@
 """The commands refuse a denial with a star that the stored intention lacks. The API and an undo only warn."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

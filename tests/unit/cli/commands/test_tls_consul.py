@@ -1,7 +1,5 @@
 """``consul tls``: files with the names that Consul's configuration files have, for HTTPS."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

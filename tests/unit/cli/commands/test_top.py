@@ -1,7 +1,5 @@
 """How ``lictor top`` aggregates and displays traffic."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``lictor undo``, its hints and its endpoints, against a real history in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

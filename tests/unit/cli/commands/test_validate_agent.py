@@ -1,7 +1,5 @@
 """``lictor validate`` on a Consul agent's configuration."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``lictor why`` prints recent changes once, with the undo command after the one that it reverts."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from cli.commands.observe.why import _print_changes

@@ -1,7 +1,5 @@
 """Files given to commands, saved as editors and Windows save them."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

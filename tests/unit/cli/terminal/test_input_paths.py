@@ -1,7 +1,5 @@
 """The same input is read in the same way on every path: agent files, commands and the API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from pathlib import Path

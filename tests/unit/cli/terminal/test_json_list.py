@@ -1,7 +1,5 @@
 """A JSON list is read item by item, with the results and errors of the parser for whole texts."""
 
-from __future__ import annotations
-
 import io
 import json
 import tracemalloc

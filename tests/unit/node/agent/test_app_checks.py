@@ -1,7 +1,5 @@
 """An instance with a port, a sidecar and no check of its own is critical while its app does not listen."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator

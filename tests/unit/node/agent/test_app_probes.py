@@ -1,7 +1,5 @@
 """An application is hung if its connections stay in the accept queue."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

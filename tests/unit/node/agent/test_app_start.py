@@ -1,7 +1,5 @@
 """A new sidecar is unhealthy in the catalog until its application has listened once."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

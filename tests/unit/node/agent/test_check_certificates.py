@@ -1,7 +1,5 @@
 """``enable_agent_tls_for_checks``: which certificates checks present and trust."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A started application does not wait for its next check, and a dead or flapping one is treated as usual."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """A change of the default intention policy reaches the proxies that are draining."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A deregistered sidecar is reported only while it keeps asking for a stream."""
 
-from __future__ import annotations
-
 from node.agent.streams.deregistered import GRACE_S, SILENCE_S, DeregisteredSidecars
 
 

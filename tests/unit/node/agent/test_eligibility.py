@@ -1,7 +1,5 @@
 """Which instances get new calls: by their checks, through each kind of gateway, and while a status may be stale."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

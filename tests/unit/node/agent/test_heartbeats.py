@@ -1,7 +1,5 @@
 """A heartbeat counts, whatever text it carries."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An app may still call the upstream ports of its stopped sidecar, so no automatic port takes them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

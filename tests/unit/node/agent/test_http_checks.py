@@ -1,7 +1,5 @@
 """HTTP checks: requests, accepted responses, redirects and certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Whether a server that leaves is removed from Raft."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

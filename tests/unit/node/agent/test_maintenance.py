@@ -1,7 +1,5 @@
 """An instance in maintenance mode gets no new calls, even by panic routing."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An agent keeps no state for deregistered services."""
 
-from __future__ import annotations
-
 import gc
 import logging
 from pathlib import Path

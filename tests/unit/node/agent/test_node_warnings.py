@@ -1,7 +1,5 @@
 """When the text of a node warning reaches the catalog."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftstate.model.rows.catalog import NODE_WARNING

@@ -1,7 +1,5 @@
 """``lictor drain`` sees the open calls of all of a proxy's processes, or learns that it cannot."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

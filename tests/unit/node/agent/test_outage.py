@@ -1,7 +1,5 @@
 """When an app that has stopped turns critical, and how soon it passes again."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.agent.checks.outage import INTERVAL_S, Outage

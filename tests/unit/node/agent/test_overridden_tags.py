@@ -1,7 +1,5 @@
 """Tags that are overridden in the catalog reach the instance's sidecar, because subsets select sidecars."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

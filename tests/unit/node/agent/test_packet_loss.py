@@ -1,7 +1,5 @@
 """Which retransmissions make a link lossy."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

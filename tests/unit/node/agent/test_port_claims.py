@@ -1,7 +1,5 @@
 """Who owns a local port that two sidecars have registered."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """When an agent surveys its host's processes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Which statuses count after a reboot of the host, and after a restart of the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import uuid

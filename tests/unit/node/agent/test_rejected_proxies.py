@@ -1,7 +1,5 @@
 """The agent's response to a proxy that is too old."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What happens to a check that is registered again."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

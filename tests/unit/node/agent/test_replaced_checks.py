@@ -1,7 +1,5 @@
 """Which checks ``?replace-existing-checks`` removes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

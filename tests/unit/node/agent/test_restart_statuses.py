@@ -1,7 +1,5 @@
 """An agent loads its files at each start. That changes no check's status, and ends no sidecar's grace period."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

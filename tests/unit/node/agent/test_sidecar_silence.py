@@ -1,7 +1,5 @@
 """A hung sidecar stays connected but does not respond, which its check reports. An instance has one sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When a new process replaces a sidecar, it takes over the stream and the check's status does not change."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

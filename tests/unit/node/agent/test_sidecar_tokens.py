@@ -1,7 +1,5 @@
 """When a sidecar's ACL token becomes invalid, this is reported and the sidecar rejects incoming calls."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import time

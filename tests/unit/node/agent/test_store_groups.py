@@ -1,7 +1,5 @@
 """Concurrent changes of the agent's files are written together."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

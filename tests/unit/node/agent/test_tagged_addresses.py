@@ -1,7 +1,5 @@
 """A node's advertised addresses are tagged by their IP version."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which changes take effect on a full or read-only disk, and that they are saved later."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

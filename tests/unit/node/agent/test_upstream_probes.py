@@ -1,7 +1,5 @@
 """Upstream ports are tested without a connection that the sidecar could accept."""
 
-from __future__ import annotations
-
 import select
 import socket
 import sys

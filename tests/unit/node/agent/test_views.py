@@ -1,7 +1,5 @@
 """Views are shared, cached for a while after their last reader, and consistent with their source."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

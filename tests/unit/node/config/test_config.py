@@ -1,7 +1,5 @@
 """cluster.toml: the sample loads, all errors are reported together, and unsafe settings are rejected."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

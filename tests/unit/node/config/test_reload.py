@@ -1,7 +1,5 @@
 """Which changes to ``cluster.toml`` a running node applies on reload."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

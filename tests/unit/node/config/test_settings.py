@@ -1,7 +1,5 @@
 """Which source decides a setting: the operator's files and flags, the cluster, the join, or the host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

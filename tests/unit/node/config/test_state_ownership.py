@@ -1,7 +1,5 @@
 """Determining which node's state a data directory holds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Consul's Vault provider configuration: its spellings, its errors, its secrets, and what is sent for it."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

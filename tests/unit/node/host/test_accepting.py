@@ -1,7 +1,5 @@
 """A burst of connections is accepted at once, and a flood is rationed."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

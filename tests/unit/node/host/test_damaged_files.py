@@ -1,7 +1,5 @@
 """A flipped bit in a file that Lictor has saved never crashes its reader, and the message names the file."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

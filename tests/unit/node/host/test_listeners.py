@@ -1,7 +1,5 @@
 """An agent's sockets: their families, and what clients see during a start that succeeds or fails."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack

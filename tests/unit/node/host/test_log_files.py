@@ -1,7 +1,5 @@
 """Logging to rotated files and syslog, whose failures must not stop the node."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,7 +1,5 @@
 """A file that may not be examined is not reported as missing."""
 
-from __future__ import annotations
-
 import os
 from contextlib import contextmanager
 

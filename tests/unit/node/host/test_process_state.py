@@ -1,7 +1,5 @@
 """The records of a process's runs, its unit's state, and the status that follows from them."""
 
-from __future__ import annotations
-
 import grp
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each warning about a process is reported by itself."""
 
-from __future__ import annotations
-
 from node.host.process_state.status import AGENT, CRASHES_MIN, WAITING, Condition, ProcessStatus
 
 

@@ -1,7 +1,5 @@
 """The time by which things expire follows small corrections at once, and a jump only after a day."""
 
-from __future__ import annotations
-
 from node.host.steady_clock import DOUBT_S, SteadyClock
 
 

@@ -1,7 +1,5 @@
 """Reading text files as editors save them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

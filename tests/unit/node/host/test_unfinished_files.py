@@ -1,7 +1,5 @@
 """A crash during a save leaves no copy behind, and the cleanup disturbs no running writer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.host.data_dir import DataDir

@@ -1,7 +1,5 @@
 """Acting as the owner of a data directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

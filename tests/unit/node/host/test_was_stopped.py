@@ -1,7 +1,5 @@
 """Only a command that was stopped has the rest of its process tree ended."""
 
-from __future__ import annotations
-
 import signal
 
 from node.host.process_tree import was_stopped

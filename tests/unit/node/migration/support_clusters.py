@@ -1,7 +1,5 @@
 """Both clusters of a migration, in memory. Lictor's state machine is real, and Consul has what a test puts there."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable

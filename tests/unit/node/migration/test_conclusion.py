@@ -1,7 +1,5 @@
 """How the leader ends a loaded handover."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Comparing Lictor's hosts with their copies in Consul."""
 
-from __future__ import annotations
-
 from node.migration.mirror.nodes import incomplete_copies
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.model.rows.migration import LICTOR_HEALTH, WholeNode

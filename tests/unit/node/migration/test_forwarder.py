@@ -1,7 +1,5 @@
 """An agent acknowledges only what the handover's snapshot has, and holds requests until the handover has ended."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """After a handover Lictor has exactly Consul's last data, and after a cancelled one it has none."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What the leader verifies before it pauses requests."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The mirror also copies deletions, repairs copies that were lost, and follows a host that moves back."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A server never collects its oldest generation automatically, so a job does."""
 
-from __future__ import annotations
-
 import sys
 from unittest.mock import Mock
 

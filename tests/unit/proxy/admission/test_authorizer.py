@@ -1,7 +1,5 @@
 """What a sidecar admits in each mode and state of its configuration."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

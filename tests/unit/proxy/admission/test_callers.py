@@ -1,7 +1,5 @@
 """Per-caller statistics: calls, errors, rejections and their reasons."""
 
-from __future__ import annotations
-
 from proxy.admission.callers import Callers, merge_counts
 from proxy.authz import Decision, Request, compile_policy
 from proxy.http.counters import HttpCounters

@@ -1,7 +1,5 @@
 """Which calls a sidecar's mesh listener refuses or cuts off, and what it counts for each."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

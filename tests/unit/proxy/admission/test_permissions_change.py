@@ -1,7 +1,5 @@
 """How the HTTP filters handle in-flight requests when permissions change."""
 
-from __future__ import annotations
-
 import asyncio
 
 import h2.events

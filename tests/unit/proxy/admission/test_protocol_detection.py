@@ -1,7 +1,5 @@
 """Detecting a caller's HTTP version from its first bytes, and behaviour before they arrive."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import h2.config

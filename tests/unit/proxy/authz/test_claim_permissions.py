@@ -1,7 +1,5 @@
 """Permissions match on the claims of verified JWTs."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Rare decisions: peers, TCP ports, instances, unusable keys, and what a denial says."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

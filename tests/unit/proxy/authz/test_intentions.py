@@ -1,7 +1,5 @@
 """The intention evaluator: precedence, and matching permissions against a request."""
 
-from __future__ import annotations
-
 import pytest
 import re2
 

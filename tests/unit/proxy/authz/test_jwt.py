@@ -1,7 +1,5 @@
 """JWT extraction and verification, and what is forwarded to the app."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

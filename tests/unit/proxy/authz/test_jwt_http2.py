@@ -1,7 +1,5 @@
 """JWT verification for HTTP/2 requests and gRPC calls."""
 
-from __future__ import annotations
-
 import time
 
 import h2.events

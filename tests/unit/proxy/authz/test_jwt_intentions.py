@@ -1,7 +1,5 @@
 """Intentions that require a JWT, between two sidecars."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

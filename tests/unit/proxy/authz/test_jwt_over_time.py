@@ -1,7 +1,5 @@
 """A verified token, an unknown key and a changed provider as time passes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """In both proxies, an intention denies in every spelling, and allows only in its own."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """Intentions and gateway trust for callers in other clusters."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.authz import compile_policy

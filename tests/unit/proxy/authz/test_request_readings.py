@@ -1,7 +1,5 @@
 """How permissions read pseudo-headers and unusual paths, and what the app or the client learns of a JWT."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A path is forwarded as it was sent only if every interpretation of it is allowed."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.admission.seen_requests import keys_of

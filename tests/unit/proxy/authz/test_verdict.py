@@ -1,7 +1,5 @@
 """How the decisions about a pair are summed up and explained."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Which ``Destination`` keeps a caller of a wildcard from a host."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """When the HTTP/2 pool opens a connection to an instance."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import struct

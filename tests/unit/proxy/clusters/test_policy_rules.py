@@ -1,7 +1,5 @@
 """Single picks and ejections, with scripted random numbers and exact times."""
 
-from __future__ import annotations
-
 from proxy.clusters.balancer import Balancer
 from proxy.clusters.balancer_options import LEAST_REQUEST, RANDOM, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.ejection import AVOID_S, TIMEOUTS_TO_EJECT, OutlierDetector

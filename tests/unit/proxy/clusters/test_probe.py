@@ -1,7 +1,5 @@
 """Probes to real sidecars report the same failure cause as a real call, and never reach the app."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import time

@@ -1,7 +1,5 @@
 """A host that replaces a failed one, with the same address and service ID, gets its calls."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """The bounds on the handshakes that a proxy starts of its own accord."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A sidecar logs each ineffective setting in an upstream's registration once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The balancer's rules at their exact thresholds. Tests of whole fleets tolerate small errors in them."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

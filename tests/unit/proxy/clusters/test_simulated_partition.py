@@ -1,7 +1,5 @@
 """A simulated partition stops a sidecar's calls to the instances on some nodes, as a real one would."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

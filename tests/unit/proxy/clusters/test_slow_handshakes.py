@@ -1,7 +1,5 @@
 """Which of a pool's handshakes count towards the two slow ones that show a busy host."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The sidecar's HTTP client, against a server that sends prepared responses."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Which on-demand upstreams a sidecar keeps."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proxy.control.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams

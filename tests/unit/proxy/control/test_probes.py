@@ -1,7 +1,5 @@
 """A sidecar polls its starting application itself, and reports once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The configuration stream: an initial rejection is fatal, later failures are retried, and chunking is irrelevant."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

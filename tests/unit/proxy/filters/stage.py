@@ -1,7 +1,5 @@
 """A client, the proxies of one role, and a server, in any HTTP version."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

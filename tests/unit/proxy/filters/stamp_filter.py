@@ -1,7 +1,5 @@
 """An example filter, written as docs/design/extending.md describes: it marks messages, and rejects one path."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy.filters.context import FilterContext

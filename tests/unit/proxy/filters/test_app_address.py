@@ -1,7 +1,5 @@
 """A change of the app's registered address, on connections that were opened before it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """PHP reads ``X.User`` as ``X-User``, so a dot in a header name must not hide the header from any rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway

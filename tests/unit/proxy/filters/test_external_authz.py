@@ -1,7 +1,5 @@
 """The decisions of a gRPC authorization server, and the cost of the filter where it is not configured."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.service.auth.v3.external_auth_pb2 import CheckResponse
 

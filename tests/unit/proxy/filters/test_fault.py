@@ -1,7 +1,5 @@
 """Fault injection: which requests are affected, and how."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

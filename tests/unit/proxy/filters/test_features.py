@@ -1,7 +1,5 @@
 """Every HTTP feature, in every role and HTTP version."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Services that speak HTTP/2 behave alike for ingress clients of either version."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A request whose JWT is signed by an unknown key waits for one refresh of the keys."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

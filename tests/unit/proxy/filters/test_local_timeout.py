@@ -1,7 +1,5 @@
 """``LocalRequestTimeoutMs`` on connections that were opened before it was set."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

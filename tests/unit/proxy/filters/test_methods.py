@@ -1,7 +1,5 @@
 """Requests that an app executes as those of another method."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A filter in one file, with one line in the chain, acts in every role and HTTP version."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.filters import chain

@@ -1,7 +1,5 @@
 """Requests that end while their connection is being established."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

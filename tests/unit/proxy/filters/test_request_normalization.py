@@ -1,7 +1,5 @@
 """Each action of the mesh entry's ``RequestNormalization``, in every role and HTTP version."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.unit.proxy.filters.stage import INGRESS, Stage, configure, every_role_and_version, stage
 

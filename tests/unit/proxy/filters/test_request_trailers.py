@@ -1,7 +1,5 @@
 """Uvicorn appends a request's trailers to its headers, so a trailer must not get past a rule for that header."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding

@@ -1,7 +1,5 @@
 """A prefix rewrite does not give the app a path that belongs to another rule, with either kind of proxy."""
 
-from __future__ import annotations
-
 import random
 import re
 from typing import Any

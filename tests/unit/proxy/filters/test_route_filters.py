@@ -1,7 +1,5 @@
 """The filters of an http-route, for every pair of HTTP versions."""
 
-from __future__ import annotations
-
 import time
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """Names chosen by callers cannot increase the counters' cardinality."""
 
-from __future__ import annotations
-
 from proxy.http.counters import GRPC_METHODS_MAX, HttpCounters
 from tests.unit.proxy.http.h2.support_inbound import setting
 

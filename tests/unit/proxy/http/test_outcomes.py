@@ -1,7 +1,5 @@
 """Everything that judges a call agrees on its outcome."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

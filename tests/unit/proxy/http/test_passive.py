@@ -1,7 +1,5 @@
 """Requests are counted as they pass, in pieces of any size; other protocols are left alone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """What a proxy's own certificates prove about the CA."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.agent.proxy_config.leaf import RETRY_MAX_S

@@ -1,7 +1,5 @@
 """TLS contexts: the order of their cipher suites."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

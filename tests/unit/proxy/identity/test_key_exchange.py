@@ -1,7 +1,5 @@
 """``ECDHCurves`` restricts handshakes, and shared ticket keys need direct access to OpenSSL."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

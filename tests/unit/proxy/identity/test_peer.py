@@ -1,7 +1,5 @@
 """Identities from certificates, revocations, and chain validation."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

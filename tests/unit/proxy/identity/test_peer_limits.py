@@ -1,7 +1,5 @@
 """The boundaries of what a sidecar accepts from a peer's certificate."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 import time

@@ -1,7 +1,5 @@
 """The TLS session cache's contents, lifetime and size, with fake clocks and sessions."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass, field
 from itertools import product

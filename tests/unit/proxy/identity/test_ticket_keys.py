@@ -1,7 +1,5 @@
 """TLS session resumption across workers, and after a certificate is replaced."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 

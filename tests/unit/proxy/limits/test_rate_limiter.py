@@ -1,7 +1,5 @@
 """The rate limiter: requests admitted per second, and the response to those over the limit."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

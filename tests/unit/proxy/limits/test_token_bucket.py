@@ -1,7 +1,5 @@
 """The token bucket behind retry budgets, handshake rations and the API's rate limits."""
 
-from __future__ import annotations
-
 from proxy.limits.token_bucket import TokenBucket
 
 

@@ -1,7 +1,5 @@
 """Exposed paths are served to any client without mTLS, and all other paths are rejected."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

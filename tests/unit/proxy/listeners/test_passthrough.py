@@ -1,7 +1,5 @@
 """Connections that leave the mesh and are not established."""
 
-from __future__ import annotations
-
 import socket
 import time
 

@@ -1,7 +1,5 @@
 """A closed port is reported if it had steady traffic, until its replacement is used."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

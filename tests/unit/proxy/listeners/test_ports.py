@@ -1,7 +1,5 @@
 """What a proxy reports about a port that it cannot open."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Open connections keep working, or are drained, when the protocol of a service or a listener changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

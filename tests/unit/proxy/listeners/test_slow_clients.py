@@ -1,7 +1,5 @@
 """Which clients of a gateway are too slow, given that their kernels accept data in bursts."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Listening sockets that pass from one process to the next."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -2,8 +2,6 @@
 not.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

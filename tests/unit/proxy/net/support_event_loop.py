@@ -1,7 +1,5 @@
 """Pairs of sockets watched by a poller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """How long a closing connection waits for its peer."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy.net.closing import CHECK_S, LINGER_S, LINGER_S_MAX, Closings, Progress

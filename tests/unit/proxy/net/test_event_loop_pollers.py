@@ -1,7 +1,5 @@
 """Pollers on a sidecar's event loop: one is primary, others are nested, and any may close or fail."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

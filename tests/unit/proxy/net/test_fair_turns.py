@@ -1,7 +1,5 @@
 """The pollers of a shared proxy take turns on one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

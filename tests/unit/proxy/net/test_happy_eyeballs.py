@@ -1,7 +1,5 @@
 """An address that drops packets only delays the calls and health checks of a host that has another."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

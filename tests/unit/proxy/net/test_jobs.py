@@ -1,7 +1,5 @@
 """The supervisor's handling of cancellation, and when it considers a job to be failing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

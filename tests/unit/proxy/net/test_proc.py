@@ -1,7 +1,5 @@
 """A process's name is any 15 bytes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checking that a port accepts connections without the listening program seeing one."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

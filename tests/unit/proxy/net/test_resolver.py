@@ -1,7 +1,5 @@
 """The resolver honours DNS TTLs, and falls back to other sources of names."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Plain TCP connections on the data plane's poller, with real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

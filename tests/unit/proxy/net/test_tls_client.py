@@ -1,7 +1,5 @@
 """External servers' certificates are verified the same way on every Python version."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import ssl

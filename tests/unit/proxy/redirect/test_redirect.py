@@ -1,7 +1,5 @@
 """The inputs of traffic redirection. `tests/hosts/transparent` tests the rules against the kernel."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

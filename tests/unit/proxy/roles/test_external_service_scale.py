@@ -1,7 +1,5 @@
 """The work of a terminating gateway for one changed service does not depend on the number of services."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """A terminating gateway: authorization of calls to external services, and errors when they are unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Request mirroring never delays or changes the original request, and the responses are compared."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

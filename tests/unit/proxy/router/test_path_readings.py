@@ -1,7 +1,5 @@
 """The ways in which apps interpret a path."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.matching.path_interpretations import decoded_path_interpretations

@@ -1,7 +1,5 @@
 """A client error is attributed to a route change only if the change broke requests that succeeded."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.message.head import RequestView

@@ -1,7 +1,5 @@
 """From a splitter's ``Sticky`` to the subset that a user gets."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The time in an access log's lines."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from hypothesis import given

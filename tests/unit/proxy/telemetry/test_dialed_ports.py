@@ -1,7 +1,5 @@
 """Which connections that leave the mesh count as calls to an undeclared port of a directly dialed instance."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """One endpoint can regress while its neighbours work, and clients' own mistakes raise no alarm."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.message.head import RequestHead

@@ -1,7 +1,5 @@
 """The names and addresses that keep failing."""
 
-from __future__ import annotations
-
 from proxy.telemetry.failing_targets import CURRENT_S, STREAK_GAP_S, TRACKED_MAX, FailingTargets
 from raftstate.model.proxy.observations import TARGET_CHARS, TARGETS_MAX
 

@@ -1,7 +1,5 @@
 """Failures are counted by reason code, and reported for as long as they continue."""
 
-from __future__ import annotations
-
 from proxy.message.head import RequestHead
 from proxy.message.headers import NO_HEADERS
 from proxy.telemetry.failures import KINDS_MAX, FailureLog

@@ -1,7 +1,5 @@
 """A run of 4xx responses is a regression only if such requests used to succeed, and it cannot be chance."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Failed handshakes are attributed to real clients only if they replace successful traffic."""
 
-from __future__ import annotations
-
 from proxy.telemetry.served_traffic import ServedTraffic
 
 

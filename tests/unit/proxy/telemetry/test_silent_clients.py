@@ -1,7 +1,5 @@
 """Which connections to an HTTP upstream look like those of a database's client."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.telemetry.silent_clients import SilentClients

@@ -1,7 +1,5 @@
 """Span export to a collector: batching, retries, counting of dropped spans, and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

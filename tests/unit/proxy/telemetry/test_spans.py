@@ -1,7 +1,5 @@
 """A request as a span: names, attributes and status by OpenTelemetry's conventions."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

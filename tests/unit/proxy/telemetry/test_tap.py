@@ -1,7 +1,5 @@
 """Which calls a tap passes on, and how many."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

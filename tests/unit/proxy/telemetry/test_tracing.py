@@ -1,7 +1,5 @@
 """Trace context: parsing, propagation and sampling decisions."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.message.headers import Headers, headers_of

@@ -1,7 +1,5 @@
 """Which instance ``lictor exec`` enters."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.errors import UserFacingError

@@ -1,7 +1,5 @@
 """The flags and messages of the rootless transparent proxy. tests/hosts runs it."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A sidecar attaches only to the container or process that was named."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Validation of ``acme-certificate`` entries, and how their status is reported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Config entries compile to one plan, or are rejected with an error that names the invalid field."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

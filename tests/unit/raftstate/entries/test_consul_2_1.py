@@ -1,7 +1,5 @@
 """Validation of the fields that Consul 2.1 added, and their handling in a cluster with older releases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A rule that means something else in Consul is named, until it has the suggested edit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

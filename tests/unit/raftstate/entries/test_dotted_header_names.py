@@ -1,7 +1,5 @@
 """A dotted spelling of a reserved header is accepted with a warning, because earlier releases accept it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.entries.http_validation import header_change_problems

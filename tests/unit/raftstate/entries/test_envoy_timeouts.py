@@ -1,7 +1,5 @@
 """A ``RequestTimeout`` gets a warning only where Envoy's ejection causes a failover, or moves users."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Validation of ``EnvoyExtensions``, and which services they apply to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

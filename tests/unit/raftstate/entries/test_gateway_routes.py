@@ -1,7 +1,5 @@
 """Gateway routes: how a listener's requests are routed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``ingress-gateway`` entries route requests like the equivalent api-gateway and routes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The paths by which ingress clients reach services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftstate.entries.ingress_paths import ingress_paths

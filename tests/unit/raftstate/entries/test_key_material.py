@@ -1,7 +1,5 @@
 """No field of a new entry holds a private key unsealed, and PEM text is normalized."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

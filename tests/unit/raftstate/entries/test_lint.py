@@ -1,7 +1,5 @@
 """Warnings about dangling references and rules that can never match."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """A path that looks like another product's pattern gets a warning with the right spelling."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.config.input.config_entries import stored_entry

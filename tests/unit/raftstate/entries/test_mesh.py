@@ -1,7 +1,5 @@
 """The ``mesh`` entry accepts settings that match existing behaviour, and rejects others by name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

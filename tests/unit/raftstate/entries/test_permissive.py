@@ -1,7 +1,5 @@
 """Who may turn on permissive mTLS, and how plaintext callers are counted."""
 
-from __future__ import annotations
-
 from raftstate.entries.permissive import is_permissive, permissive_problem
 from raftstate.model.proxy.permissive import CALLERS_MAX, PlaintextCaller, PlaintextCallers
 

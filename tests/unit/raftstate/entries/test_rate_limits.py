@@ -1,7 +1,5 @@
 """``RateLimits`` of service-defaults, as Consul's users write it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The ``request-limits`` config entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

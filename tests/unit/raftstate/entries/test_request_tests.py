@@ -1,7 +1,5 @@
 """The ``request-tests`` config entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Validation, feature levels and attachment of an http-route's Gateway API fields."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Every reader of a proxy's settings gets the same typed values."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.proxy.settings import resolve_settings

@@ -1,7 +1,5 @@
 """Recording folds the IDs in paths, and keeps their names."""
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import Iterable

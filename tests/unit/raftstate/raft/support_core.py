@@ -1,7 +1,5 @@
 """An isolated Raft core, to which a test delivers messages."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

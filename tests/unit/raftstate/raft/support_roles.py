@@ -1,7 +1,5 @@
 """Isolated Raft cores in a known state, with timings whose sums are exact, so that a test can hit a boundary."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

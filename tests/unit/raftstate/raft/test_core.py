@@ -2,8 +2,6 @@
 (docs/design/raft.md).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

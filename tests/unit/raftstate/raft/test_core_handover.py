@@ -1,7 +1,5 @@
 """When a leader promotes a learner, leaves the cluster, or transfers its leadership."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.errors import TooBusy, TransferFailed

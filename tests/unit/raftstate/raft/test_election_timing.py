@@ -1,7 +1,5 @@
 """The exact moments at which a server campaigns, supports another candidate, or stops leading."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a follower stores, applies and replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import Mock, call
 

@@ -1,7 +1,5 @@
 """Each guard around pysyncobj has a test that fails without it. `test_pysyncobj_faults.py` shows the bare faults."""
 
-from __future__ import annotations
-
 import pickle
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Snapshots between servers, chunk by chunk, and the log around them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Settings in the log: the newest entry counts, a truncated one does not, and a forced value until a later term."""
 
-from __future__ import annotations
-
 from raftstate.raft.core import Member, Members, RaftCore
 from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.membership import Recovery

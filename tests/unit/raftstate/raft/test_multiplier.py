@@ -1,7 +1,5 @@
 """The multiplier makes servers more patient, without changing what the lease relies on."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.raft.messages import PreVote

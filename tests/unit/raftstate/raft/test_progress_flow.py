@@ -1,7 +1,5 @@
 """How much a leader may send to one follower, and where it resumes."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.raft.config import RaftConfig

@@ -1,7 +1,5 @@
 """What a leader accepts, sends and commits, and when it may serve a read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

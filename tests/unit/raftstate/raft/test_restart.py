@@ -1,7 +1,5 @@
 """What a restarted server knows before hearing from peers, and when its state has caught up with what it served."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Restoring backups through the log: backups with higher indexes, the real state machine, and rejections."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io

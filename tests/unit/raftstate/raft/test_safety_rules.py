@@ -3,8 +3,6 @@
 Each test names the lines that implement its rule, and must fail without each. Most of them are pysyncobj's.
 """
 
-from __future__ import annotations
-
 import pytest
 from pysyncobj import SyncObj
 

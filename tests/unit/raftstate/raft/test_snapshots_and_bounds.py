@@ -1,7 +1,5 @@
 """Snapshots of followers that are far behind, and bounds on what is proposed, sent and kept."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.errors import CommandTooLarge, TooBusy

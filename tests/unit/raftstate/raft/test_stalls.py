@@ -1,7 +1,5 @@
 """Stall notices keep a leader in office only while it has nothing to commit, or still makes progress."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.raft.messages import AppendReply, StallNotice

@@ -4,8 +4,6 @@ A line that starts with ``>`` is an event. The lines below it are the resulting 
 without heartbeats. To add a story, write its ``>`` lines and run the test, which prints the rest.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

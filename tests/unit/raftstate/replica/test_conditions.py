@@ -1,7 +1,5 @@
 """Waiting for a condition on a replica's state."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The driver with a fake core and event loop: what it does in one iteration, and what it defers."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A new leader takes proposals only once it has applied the writes of earlier terms."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Replica on a real loop with a real journal: what the rest of the program relies on."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """What reads, writes and membership changes wait for, and how each wait fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

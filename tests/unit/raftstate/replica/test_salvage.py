@@ -1,7 +1,5 @@
 """Salvage keeps the longest readable history, and leaves a directory that opens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """ACL state: links, built-in objects, the bootstrap token, and resolving a secret."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Stored auth methods, binding rules and templated policies, including rows from older versions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftstate.model.rows.acl import Role, TemplatedPolicy, TemplateVariables, Token

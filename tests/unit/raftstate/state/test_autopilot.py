@@ -1,7 +1,5 @@
 """Stored autopilot settings are validated, replaced as a whole, and kept in snapshots."""
 
-from __future__ import annotations
-
 from raftstate.model.levels import level_required_by_value
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.state import commands as c

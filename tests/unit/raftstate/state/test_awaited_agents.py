@@ -1,7 +1,5 @@
 """Which agents get time to report after a restore."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.catalog import ALIVE_OUTPUT, Check, Node, is_awaited

@@ -1,7 +1,5 @@
 """Batches: several changes of intentions, entries, keys, policies and roles, all or none."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.acl import Policy, Role

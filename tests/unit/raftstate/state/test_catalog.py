@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.catalog import VERSION_META, Check, Node, ServiceInstance, ServiceProxy, Weights

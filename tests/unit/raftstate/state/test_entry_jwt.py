@@ -1,7 +1,5 @@
 """A ``service-intentions`` entry keeps its top-level JWT and its ``Meta`` however its sources change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which services ``exported-services`` shares with a peer."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.catalog import ALL_GATEWAYS, Node, ServiceInstance, ServiceProxy

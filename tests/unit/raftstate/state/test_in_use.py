@@ -1,7 +1,5 @@
 """A certificate or JWT provider that is in use cannot be deleted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Routes are derived from five tables, so a query must watch every change that can affect it."""
 
-from __future__ import annotations
-
 import random
 
 from raftstate.model.rows.auth_method import AuthMethod, MethodConfig

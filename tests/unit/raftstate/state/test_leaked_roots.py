@@ -1,7 +1,5 @@
 """The steps that replace leaked roots, and what a restore keeps."""
 
-from __future__ import annotations
-
 from raftstate.model.rows.certificates import CARoot
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import ROOTS_MAX

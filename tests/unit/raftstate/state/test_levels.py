@@ -1,7 +1,5 @@
 """Feature levels: the level that each command needs, and what a state machine accepts below that level."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """A key's ``LockIndex`` never falls across a restore."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.kv import Session

@@ -1,7 +1,5 @@
 """Exactly-once application, rejections, snapshots (including damaged ones), and the query interface."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

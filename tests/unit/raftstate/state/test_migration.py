@@ -1,7 +1,5 @@
 """The state machine during a live migration: one owner, and an atomic handover."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node

@@ -1,7 +1,5 @@
 """Names that differ only in case, and the other outcomes that feature level 8 takes from Consul."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The fast path of name validation accepts nothing that the full rule rejects."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Peerings in the state machine: unique trust domains, tombstones, and what a restore keeps."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from typing import Any

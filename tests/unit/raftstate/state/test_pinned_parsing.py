@@ -4,8 +4,6 @@ These are the results of Lictor 0.14.0. If a new Python changes one, servers tha
 different states. Keep the old result in the function that fails, and do not change the table.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.proxy.transparent import extra_address_problem

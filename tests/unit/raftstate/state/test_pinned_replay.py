@@ -1,7 +1,5 @@
 """A log that was written at any feature level gives the state that it gave when that level was current."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 

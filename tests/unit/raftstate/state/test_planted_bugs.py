@@ -1,7 +1,5 @@
 """Each planted bug must be caught by the test listed with it, which shows that the test is effective."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Stored CA roots, revocations, config entries and tokens."""
 
-from __future__ import annotations
-
 import inspect
 
 import msgspec

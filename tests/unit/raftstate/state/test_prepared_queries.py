@@ -1,7 +1,5 @@
 """Stored prepared queries: names, templates, and deletion with their session."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

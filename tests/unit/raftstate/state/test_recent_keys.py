@@ -1,7 +1,5 @@
 """A watcher learns exactly what has changed since its position, or that this is no longer known."""
 
-from __future__ import annotations
-
 from raftstate.state.catalog_queries import changed_rows
 from raftstate.state.machine import StateMachine
 from raftstate.state.recent import HISTORY_MAX, RecentChanges, RecentKeys

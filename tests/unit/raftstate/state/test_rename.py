@@ -1,7 +1,5 @@
 """A node gets another name, and nothing else changes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Repeating a request id returns the same result, and reusing it for another command is rejected."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

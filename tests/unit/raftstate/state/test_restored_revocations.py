@@ -1,7 +1,5 @@
 """A restore adds the current revocations to those of the backup."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.state import commands as c

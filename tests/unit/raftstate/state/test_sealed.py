@@ -1,7 +1,5 @@
 """The list of sealed fields is complete, and a restore keeps the keys that are in use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import inspect

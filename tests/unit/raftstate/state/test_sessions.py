@@ -1,7 +1,5 @@
 """The limits of sessions, locks and keys, and which blocking queries their changes wake."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

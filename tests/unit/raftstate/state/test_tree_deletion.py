@@ -1,7 +1,5 @@
 """Deleting a tree by cutting it out behaves like deleting its keys one by one."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import product

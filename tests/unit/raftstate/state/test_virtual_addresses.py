@@ -1,7 +1,5 @@
 """Virtual addresses follow the services of the mesh."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Shared helpers for tests of the journal."""
 
-from __future__ import annotations
-
 from raftstate.storage.journal import Journal
 from tests.support.raft.simdisk import SimDisk
 

@@ -1,7 +1,5 @@
 """Snapshot archives use the format that Consul's CLI reads, and can be read back in chunks of any size."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """A Raft directory opens with all that was acknowledged, or not at all; a crash is never taken for damage."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The real disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

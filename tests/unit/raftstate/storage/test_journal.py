@@ -1,7 +1,5 @@
 """The journal's interface and its behaviour on disks that fail."""
 
-from __future__ import annotations
-
 import os
 import random
 import stat

@@ -1,7 +1,5 @@
 """Damaged or incomplete journals: which are rejected, and which are valid results of a crash."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.errors import JournalDamaged, JournalFailed, NewerData

@@ -1,7 +1,5 @@
 """What a restart finds once the segment that first recorded it is gone, or after it was undone."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """GroupSync gives the same guarantee with kernel and threaded syncs, and uses the thread for a slow disk."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

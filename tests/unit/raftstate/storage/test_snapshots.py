@@ -1,7 +1,5 @@
 """Snapshot files are written atomically, and the newest valid one is loaded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A simulated slow link delivers each piece at its time, and in order."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The peer transport over real TLS sockets on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """``/v1/acl/auth-method…`` and ``/v1/acl/binding-rule…``: who can log in, and which permissions they get."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

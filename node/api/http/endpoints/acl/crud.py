@@ -1,7 +1,5 @@
 """Helpers for ``/v1/acl``, and the CRUD endpoints shared by policies, roles, auth methods and binding rules."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Looks up the policies and roles that a token links to, without reading all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from node.api.http.endpoints.acl.crud import policy_names, role_names

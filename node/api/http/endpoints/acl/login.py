@@ -1,7 +1,5 @@
 """``/v1/acl/login``, ``/v1/acl/logout`` and ``/v1/acl/oidc/…``: exchange external credentials for ACL tokens."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from node.api.http.endpoints.acl.crud import when_enabled

@@ -1,7 +1,5 @@
 """``/v1/acl/policy…`` and ``/v1/acl/role…``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Converts tokens, policies and roles from ``/v1/acl`` request bodies to rows, and from rows to responses."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

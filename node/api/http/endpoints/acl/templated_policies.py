@@ -1,7 +1,5 @@
 """``/v1/acl/templated-policy…`` and ``/v1/acl/templated-policies``: the built-in policy templates."""
 
-from __future__ import annotations
-
 import hashlib
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """``/v1/acl``: bootstrap, tokens, and the endpoints of Consul's access control that are not supported."""
 
-from __future__ import annotations
-
 import datetime
 import socket
 import uuid

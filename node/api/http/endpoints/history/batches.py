@@ -1,7 +1,5 @@
 """Turns a page of an undo's plan into conditional writes. Batches are in the safe order of ``lictor apply``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

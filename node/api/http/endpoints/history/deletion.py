@@ -1,7 +1,5 @@
 """Says before a deletion which of its objects the history will not keep."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

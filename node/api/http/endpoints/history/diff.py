@@ -1,7 +1,5 @@
 """The difference between two versions of a row, as lines for people. Pure, and bounded for any input."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from difflib import SequenceMatcher

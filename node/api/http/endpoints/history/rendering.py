@@ -1,7 +1,5 @@
 """Shows recorded rows in the form that ``lictor apply`` gives them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The routes and their parameters. The handlers import the rest late, because most agents never need it."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec
@@ -20,6 +18,9 @@ from node.backend.protocol.declarations import call_operator
 from node.errors import NoLeader
 from node.observability.liveness.roster import NO_SERVER
 from raftstate.entries import KINDS
+lazy from node.api.http.endpoints.history.deletion import forecast
+lazy from node.api.http.endpoints.history.rendering import is_restricted, render_listing
+lazy from node.api.http.endpoints.history.undo import Undo
 
 OBJECTS_MAX = 64
 SEARCH_CHARS_MAX = 500
@@ -39,8 +40,6 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     Filters: ``object``, ``prefix``, ``search``, ``service``, ``kind``, ``author``, ``operation``, ``since``,
     ``until``, ``before``, ``limit``. ``?brief`` omits the values.
     """
-    from node.api.http.endpoints.history.rendering import is_restricted, render_listing
-
     _require_only(request, *_FILTERS, "limit", "brief", "stale")
     query = rpcs.ListHistory(
         caller_token.get(),
@@ -65,8 +64,6 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
 @routes.add("GET", "/v1/history/deletion", response=DeletionForecast)
 async def deletion(ctx: Context, request: web.Request) -> web.StreamResponse:
     """What an undo could not bring back after the deletion of an ``object``, or of the keys with a ``prefix``."""
-    from node.api.http.endpoints.history.deletion import forecast
-
     _require_only(request, "object", "prefix")
     selector = _plan_selector(request)
     if len(selector.objects) != 1 and not selector.prefix.startswith(f"{rpcs.KEY}/"):
@@ -104,8 +101,6 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _respond(ctx: Context, request: web.Request, wanted: rpcs.PlanUndo) -> web.StreamResponse:
-    from node.api.http.endpoints.history.undo import Undo
-
     work = Undo(ctx, request, replace(wanted, reviewed=_number(request, "reviewed")))
     if request.method == "PUT":
         result = await work.run(is_partial=_switch(request, "partial"))

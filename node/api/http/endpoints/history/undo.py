@@ -1,7 +1,5 @@
 """Runs an undo: checks every page of its plan, and then writes them as ordinary commands."""
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator

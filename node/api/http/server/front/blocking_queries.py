@@ -8,8 +8,6 @@ A response depends only on the head, which includes the token, and the handler's
 happens after every request in the group has arrived, so it is as fresh as each of them requires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

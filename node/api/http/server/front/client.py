@@ -1,7 +1,5 @@
 """A client's connection, as the other parts of the listener see it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Connection limits and deadlines that stop one client from exhausting the HTTP listener."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

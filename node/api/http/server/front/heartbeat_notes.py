@@ -1,7 +1,5 @@
 """The ``note`` of a heartbeat, which often is a program's output. It must not make the request invalid. Pure."""
 
-from __future__ import annotations
-
 import re
 import string
 from urllib.parse import quote_from_bytes

@@ -4,8 +4,6 @@ A request is parsed and authenticated before it reaches the fair queue. For thou
 longer than an election timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

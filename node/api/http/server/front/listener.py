@@ -1,7 +1,5 @@
 """The state shared by all connections of the HTTP listener, and their shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 

@@ -3,8 +3,6 @@
 The others keep aiohttp's default limit. Routing a path or parsing a ``Content-Type`` takes quadratic time.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 

@@ -6,8 +6,6 @@ first value, so the others are removed before aiohttp parses the head. A repeate
 or a conflicting ``Content-Length``, is kept and rejected, because a proxy may have used the other value.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -8,8 +8,6 @@ Only local, non-blocking reads with `?stale` are recorded. With ACLs, a response
 permissions, so it is cached with a function that checks whether they have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextvars import copy_context
 from typing import Any

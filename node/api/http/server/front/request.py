@@ -1,7 +1,5 @@
 """A plain request in the form that handlers take."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Encodes HTTP responses with the same headers and order as aiohttp. Pure, except for the Date header."""
 
-from __future__ import annotations
-
 import functools
 import sys
 import time

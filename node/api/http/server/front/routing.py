@@ -5,8 +5,6 @@ like ``/v1/kv/{key:.*}`` is found by its prefix. That is the only rule here that
 and a test compares the two.
 """
 
-from __future__ import annotations
-
 import re
 
 from aiohttp import web

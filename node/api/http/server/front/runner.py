@@ -1,7 +1,5 @@
 """The runner that serves an aiohttp application through this package's connections instead of aiohttp's."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """What the protocols share."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque

@@ -1,7 +1,5 @@
 """HTTP/1.1. A call is a request, named by its method and path."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from http.client import responses

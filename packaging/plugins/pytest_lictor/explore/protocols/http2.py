@@ -4,8 +4,6 @@ An error or a hang hides a stream from the upstream. The app's header compressio
 upstream has not seen, so all request headers are encoded again, without that state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Iterable

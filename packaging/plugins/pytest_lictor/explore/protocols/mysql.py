@@ -4,8 +4,6 @@ The first packet of a reply answers its call. An error can still follow, because
 A connection with compression is explored like one in an unknown protocol.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 

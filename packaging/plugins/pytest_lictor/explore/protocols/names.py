@@ -3,8 +3,6 @@
 A name is one short line, without the characters that separate the parts of a fault's name.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable, Sequence

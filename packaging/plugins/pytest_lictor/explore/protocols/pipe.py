@@ -1,7 +1,5 @@
 """One direction of a relayed connection."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

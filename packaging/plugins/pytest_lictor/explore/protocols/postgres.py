@@ -4,8 +4,6 @@ The app and the server must agree on the state of the transaction. So the defaul
 connection. For a chosen error, the server gets a request that it must reject, and its error is replaced.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Redis (RESP2 and RESP3). A call is a command with its key, and a whole transaction is its ``EXEC``."""
 
-from __future__ import annotations
-
 import re
 
 from pytest_lictor.explore.calls import Operation, Status

@@ -3,8 +3,6 @@
 A reply may be an error, so the exploration reports these calls as a doubt.
 """
 
-from __future__ import annotations
-
 import re
 
 from pytest_lictor.explore.calls import Operation, Status

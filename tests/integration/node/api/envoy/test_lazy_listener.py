@@ -1,7 +1,5 @@
 """The xDS server starts on the first connection, and bytes are relayed intact in both directions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

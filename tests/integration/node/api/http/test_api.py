@@ -1,7 +1,5 @@
 """Consul's HTTP API, family by family: shapes, statuses, headers, blocking."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

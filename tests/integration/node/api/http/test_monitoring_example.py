@@ -1,7 +1,5 @@
 """``examples/monitoring``: valid for Prometheus, and about metrics that exist."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

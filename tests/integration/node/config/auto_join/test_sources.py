@@ -1,7 +1,5 @@
 """Auto-join entries: their syntax and validation, and commands."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``lictor connect`` against a scripted agent: ports, registration, child process, signals and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import os

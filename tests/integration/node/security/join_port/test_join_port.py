@@ -1,7 +1,5 @@
 """Agents find each other through their join ports."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import AsyncExitStack
 from typing import Any

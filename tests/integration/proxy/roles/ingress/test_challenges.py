@@ -1,7 +1,5 @@
 """A gateway answers ACME challenges for its hostnames without affecting other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """Ingress clients that present certificates from external CAs."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

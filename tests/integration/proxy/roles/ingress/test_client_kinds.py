@@ -1,7 +1,5 @@
 """Clients that connect over IPv6, support only one type of key, or have a certificate from an intermediate CA."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from pathlib import Path

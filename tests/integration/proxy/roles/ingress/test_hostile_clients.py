@@ -1,7 +1,5 @@
 """Slow, greedy or numerous ingress clients are limited, and do not affect others."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """HTTPS at a gateway's listener: certificate selection, and reloading when the files change."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

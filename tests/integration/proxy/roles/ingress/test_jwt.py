@@ -1,7 +1,5 @@
 """JWT verification of ingress clients at a gateway's listener."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """One HTTPS listener in front of services that speak HTTP/1.1, HTTP/2 and gRPC, and WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

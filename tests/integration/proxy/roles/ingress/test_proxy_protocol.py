@@ -1,7 +1,5 @@
 """The PROXY protocol at a gateway, from load balancers and to apps."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

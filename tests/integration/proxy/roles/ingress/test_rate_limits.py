@@ -1,7 +1,5 @@
 """Rate limiting of ingress clients at a gateway."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.proxy.plan import Match

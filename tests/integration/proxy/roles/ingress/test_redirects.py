@@ -1,7 +1,5 @@
 """Redirects at a gateway's listener, such as those from HTTP to HTTPS."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests at a gateway's listener: routing, rejection, and the client information forwarded to apps."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 

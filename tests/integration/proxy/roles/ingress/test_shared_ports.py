@@ -1,7 +1,5 @@
 """Several listeners on one port: selection by Host or SNI, isolation, TLS passthrough and ALPN."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """Gateway shutdown lets in-flight requests finish, while revoking an intention aborts them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

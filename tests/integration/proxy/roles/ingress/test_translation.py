@@ -1,7 +1,5 @@
 """Informational responses, trailers and requests without an equivalent, between HTTP/1.1 and HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

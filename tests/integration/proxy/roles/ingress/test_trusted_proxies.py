@@ -1,7 +1,5 @@
 """Load balancers in front of a gateway: which are trusted, and which client address is logged."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

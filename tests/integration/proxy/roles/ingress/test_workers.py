@@ -1,7 +1,5 @@
 """A gateway of several processes: they share its ports, and clients resume their TLS sessions at any of them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

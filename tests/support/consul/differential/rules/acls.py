@@ -1,7 +1,5 @@
 """Rules for the permissions of the limited token."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from tests.support.consul.differential.reference import ABSENT, DENIED, Answer, Ask, Call, Reference, Rule

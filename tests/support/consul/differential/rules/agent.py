@@ -1,7 +1,5 @@
 """Rules for the services and checks of an agent."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from tests.support.consul.differential.reference import Answer, AnyOf, Ask, Call, Reference

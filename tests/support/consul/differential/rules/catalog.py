@@ -1,7 +1,5 @@
 """Rules for what the catalog stores."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.reference import Answer, Ask, Call, Reference, Rule, with_objects
 from tests.support.consul.differential.steps import AGENT, Json
 

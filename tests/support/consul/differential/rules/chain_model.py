@@ -1,7 +1,5 @@
 """The manual's rules for discovery chains, for the entries that sequences write."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.steps import Json
 
 Entries = dict[tuple[str, str], Json]

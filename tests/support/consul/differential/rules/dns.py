@@ -1,7 +1,5 @@
 """Rules for DNS answers, whose body is a list of records."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from dnslib import RCODE

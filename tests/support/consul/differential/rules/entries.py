@@ -1,7 +1,5 @@
 """Rules for configuration entries and discovery chains."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cached_property

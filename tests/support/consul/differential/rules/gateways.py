@@ -1,7 +1,5 @@
 """Rules for the services behind gateways."""
 
-from __future__ import annotations
-
 from tests.support.consul.differential.reference import Answer, Ask, Call, Reference
 from tests.support.consul.differential.rules.acls import visible_instances
 from tests.support.consul.differential.rules.catalog import all_instances

@@ -1,7 +1,5 @@
 """Rules for intentions. Consul stores what it would merge or reject under another name, or in a description."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

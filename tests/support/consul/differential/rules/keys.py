@@ -1,7 +1,5 @@
 """Rules for keys and sessions."""
 
-from __future__ import annotations
-
 import base64
 
 from tests.support.consul.differential.reference import Answer, Ask, Call, Reference, Rule

@@ -1,7 +1,5 @@
 """Rules for statuses, headers, order and omitted fields."""
 
-from __future__ import annotations
-
 import re
 
 from raftstate.acl import READ

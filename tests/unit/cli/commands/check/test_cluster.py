@@ -1,7 +1,5 @@
 """How ``lictor check`` interprets the cluster's responses."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable
 from typing import Any

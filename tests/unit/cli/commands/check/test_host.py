@@ -1,7 +1,5 @@
 """What ``lictor check`` finds on a host without an agent."""
 
-from __future__ import annotations
-
 import datetime
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """How ``lictor check`` queries an agent's DNS."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from collections.abc import Iterator

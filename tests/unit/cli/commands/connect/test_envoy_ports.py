@@ -1,7 +1,5 @@
 """Each port that `lictor connect envoy` chooses is reserved for exactly one Envoy."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

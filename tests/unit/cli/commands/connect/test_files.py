@@ -1,7 +1,5 @@
 """Parsing upstream specs and proxy.json, with one clear error for invalid input."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """``connect envoy -gateway`` reports flags that do not apply to a gateway."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """``redirect-traffic -proxy-id`` finds the same ports at boot, when the agent or the servers are not up."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The shared proxy's flags and its choice of tokens."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

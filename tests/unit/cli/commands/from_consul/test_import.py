@@ -1,7 +1,5 @@
 """``lictor import`` between two APIs, and from responses in a newer Consul's format."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

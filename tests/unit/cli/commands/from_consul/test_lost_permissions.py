@@ -1,7 +1,5 @@
 """An import reports the permissions that tokens and roles lose."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

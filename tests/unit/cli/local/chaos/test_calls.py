@@ -1,7 +1,5 @@
 """The HTTP calls of a chaos run."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Argument validation in ``lictor chaos run``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

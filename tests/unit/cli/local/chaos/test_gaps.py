@@ -1,7 +1,5 @@
 """Detecting write gaps in a chaos run, and attributing them to faults."""
 
-from __future__ import annotations
-
 from cli.local.chaos.history import READ, WRITE, Fault, History, Operation
 from cli.local.chaos.report import describe, write_gaps
 

@@ -1,7 +1,5 @@
 """Tests of the checker itself, on histories with known results and against brute force."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

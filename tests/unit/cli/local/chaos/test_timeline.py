@@ -1,7 +1,5 @@
 """The timeline chart of a chaos run: each kind of fault has its own colour and does not hide the leader."""
 
-from __future__ import annotations
-
 import re
 
 from cli.local.chaos.history import WRITE, Fault, History, LeaderSpan, Operation

@@ -1,7 +1,5 @@
 """The key ``check`` of a service in a local cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.errors import UserFacingError

@@ -1,7 +1,5 @@
 """What the ``lictor cluster`` commands say about partitioned and paused nodes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Local clusters on ``::1``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

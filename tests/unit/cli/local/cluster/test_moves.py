@@ -1,7 +1,5 @@
 """Which files count as a moved project's, and which pid files as copies. Nothing here starts a node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Commands delete and overwrite only what Lictor created."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

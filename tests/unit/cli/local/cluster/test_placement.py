@@ -1,7 +1,5 @@
 """Where a local cluster from a file keeps its data and listens, and how commands find it."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

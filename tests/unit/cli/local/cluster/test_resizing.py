@@ -1,7 +1,5 @@
 """Which nodes the flags of ``lictor cluster up`` ask for, and what is known of a node that its file has lost."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

@@ -1,7 +1,5 @@
 """How long a wait lasts for a node that the leader does not list as alive."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Signals and cancellations do not cut a step short."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

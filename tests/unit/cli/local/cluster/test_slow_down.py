@@ -1,7 +1,5 @@
 """What ``lictor cluster slow`` and ``heal`` send to which servers, and what outlasts a restart."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

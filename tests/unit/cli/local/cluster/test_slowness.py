@@ -1,7 +1,5 @@
 """The flags of ``lictor cluster slow``, and what each server simulates for them."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.local.cluster.slowness import Slowness, bandwidth, expand_servers, incoming_links

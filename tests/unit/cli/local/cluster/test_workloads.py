@@ -1,7 +1,5 @@
 """The services and gateways of a cluster.toml: validation, and the processes started for them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which indexes a proxy has applied, given the versions that it acknowledges."""
 
-from __future__ import annotations
-
 from node.agent.proxy_config.applied_views import PENDING_MAX, STALLED_AFTER_S, AppliedViews, Inputs
 
 

@@ -1,7 +1,5 @@
 """Each kind of proxy gets its own sections, and none that depends on a view without data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The agent tells each sidecar which callers are gateways, and which claim headers protect its service."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """From a ClusterIP and port to the endpoints that a sidecar may call."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 from node.agent.proxy_config.intended_upstreams import intended_upstreams

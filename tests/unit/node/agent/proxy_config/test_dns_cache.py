@@ -1,7 +1,5 @@
 """What the DNS cache may still serve after a name went unused, a token changed, or the servers returned."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The external service configuration that gateways and callers receive."""
 
-from __future__ import annotations
-
 from node.agent.proxy_config.envoy_limits import without_gateways
 from node.agent.proxy_config.terminating_gateway import service_of
 from node.backend.selection.listed_instances import _instances

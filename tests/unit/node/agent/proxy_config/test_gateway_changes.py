@@ -1,7 +1,5 @@
 """One change among a gateway's routes, certificates or external services costs the same however many there are."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

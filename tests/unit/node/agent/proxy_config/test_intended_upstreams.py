@@ -1,7 +1,5 @@
 """Which upstreams an Envoy in transparent mode gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.agent.proxy_config.intended_upstreams import intended_upstreams, remote_aliases

@@ -1,7 +1,5 @@
 """How JWT keys get from their providers to the sidecars that need them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """The SPIFFE IDs of leaf certificates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Leaf certificates and their keys last as long as their instances, and survive a leader with a wrong clock."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import os

@@ -1,7 +1,5 @@
 """The agent passes the mesh entry's ``RequestNormalization`` on to every kind of proxy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which mesh gateway mode applies to an upstream, and which gateways it uses."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A JWT provider that is defined by its issuer alone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

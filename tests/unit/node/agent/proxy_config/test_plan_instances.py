@@ -1,7 +1,5 @@
 """Which instances get the calls to a service."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A change rebuilds a sidecar's configuration once, and only the upstreams that it affects."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

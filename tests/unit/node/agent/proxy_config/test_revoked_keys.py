@@ -1,7 +1,5 @@
 """A key that its issuer has revoked stops being valid, for sidecars and for logins."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

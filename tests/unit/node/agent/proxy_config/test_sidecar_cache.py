@@ -1,7 +1,5 @@
 """A restarted agent configures starting sidecars and gateways from its cache while no server is reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

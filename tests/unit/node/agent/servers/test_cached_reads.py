@@ -1,7 +1,5 @@
 """Which reads an agent serves from its cache, while servers come and go and tokens differ."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """An agent starts over only on the word of a leader, and only if its indexes may have lost their meaning."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which servers a client agent dials, and what it remembers of them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.agent.servers.known_servers import KnownServers

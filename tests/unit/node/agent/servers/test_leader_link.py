@@ -1,7 +1,5 @@
 """When an agent calls the leader directly, and how its requests fare if that leader or the route to it fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

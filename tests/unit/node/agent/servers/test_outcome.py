@@ -1,7 +1,5 @@
 """How a client agent reports a write whose attempts had different outcomes, and a rejected blocking query."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """An agent's cached queries follow the servers, end when idle or refused, and start afresh after that."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A server link extends its timeouts and connects when mass reconnection makes the servers slow."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl

@@ -1,7 +1,5 @@
 """Identical reads on an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

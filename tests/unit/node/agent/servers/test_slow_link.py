@@ -1,7 +1,5 @@
 """Large transfers between a client agent and its server delay neither heartbeats nor other calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

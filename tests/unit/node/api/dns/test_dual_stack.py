@@ -1,7 +1,5 @@
 """Which tagged address answers for each IP family in another datacenter."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,7 +1,5 @@
 """EDNS: the OPT record in queries and responses."""
 
-from __future__ import annotations
-
 import pytest
 from dnslib import EDNS0, RCODE, DNSRecord, EDNSOption
 

@@ -1,7 +1,5 @@
 """The DNS response cache: hits and invalidation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter as Count
 from pathlib import Path

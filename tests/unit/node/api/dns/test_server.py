@@ -1,7 +1,5 @@
 """DNS: name lookup, filtering, truncation, and malformed queries."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

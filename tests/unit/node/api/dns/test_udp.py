@@ -1,7 +1,5 @@
 """A reply comes from the address that was asked, also for a query that has waited for a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

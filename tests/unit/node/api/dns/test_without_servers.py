@@ -1,7 +1,5 @@
 """An agent without servers answers DNS from its cache, also after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

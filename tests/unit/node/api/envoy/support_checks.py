@@ -1,7 +1,5 @@
 """Envoys whose health checks are answered by an xDS session."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

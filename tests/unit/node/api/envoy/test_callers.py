@@ -1,7 +1,5 @@
 """Envoy's per-caller filter chains: a change renames only those of callers that lost access."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which changes make an Envoy close its calls to an instance that has left."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """When a configuration that Envoy has ACKed counts as in effect."""
 
-from __future__ import annotations
-
 from node.api.envoy.drains import POSTPONED_S_MAX, SETTLE_S, Drains
 
 

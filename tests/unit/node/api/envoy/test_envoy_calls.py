@@ -1,7 +1,5 @@
 """How an agent interprets an Envoy's access log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf import json_format

@@ -1,7 +1,5 @@
 """Instances withdrawn from an Envoy first fail their health checks, and are removed once Envoy has reacted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

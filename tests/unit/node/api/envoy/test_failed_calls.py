@@ -1,7 +1,5 @@
 """Which of Envoy's log entries are failures."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.data.accesslog.v3.accesslog_pb2 import HTTPAccessLogEntry
 

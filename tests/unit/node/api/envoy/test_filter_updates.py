@@ -1,7 +1,5 @@
 """The order and timing of filter configuration updates."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

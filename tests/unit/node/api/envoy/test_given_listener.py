@@ -1,7 +1,5 @@
 """A custom public listener from ``proxy-defaults`` keeps its additions and cannot remove authorization."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

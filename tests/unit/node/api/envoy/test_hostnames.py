@@ -1,7 +1,5 @@
 """Envoy gets only IP addresses as endpoints, and an unusable endpoint affects only itself."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Large configurations are compiled off the event loop, only where they changed, and do not delay revocations."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """An Envoy presents its server's lineage in the versions of its clusters."""
 
-from __future__ import annotations
-
 from node.api.envoy import lineage, messages, types
 
 

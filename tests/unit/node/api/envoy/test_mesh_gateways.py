@@ -1,7 +1,5 @@
 """Envoy's failover when the path through mesh gateways is down."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.api.envoy.mesh_gateways import with_failover, without_repeated_gateways

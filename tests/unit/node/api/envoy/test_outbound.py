@@ -1,7 +1,5 @@
 """Which filter chain a transparent Envoy selects for a connection's original destination."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The start that all paths of a permission share."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.api.envoy.path_rules import ANY_PATH, path_rule

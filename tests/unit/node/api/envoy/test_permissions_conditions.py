@@ -1,7 +1,5 @@
 """Each kind of condition, as an allow and as a deny, in Envoy's RBAC and in the built-in proxy."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

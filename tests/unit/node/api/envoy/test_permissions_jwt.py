@@ -1,7 +1,5 @@
 """Which JWTs Envoy is told to verify, and which requests its RBAC then admits."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import product

@@ -1,7 +1,5 @@
 """An idle Envoy pings every 30 seconds and keeps its stream."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """A compiled plan as Envoy's clusters, instances and routes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

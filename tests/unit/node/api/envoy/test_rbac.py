@@ -1,7 +1,5 @@
 """Envoy's RBAC allows the same connections and requests as Lictor's evaluator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Revoked access stays revoked even if an Envoy rejects the update."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """What an Envoy is sent in place of a resource that it has rejected, and until when."""
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

@@ -1,7 +1,5 @@
 """What an Envoy trusts and allows of callers from other clusters."""
 
-from __future__ import annotations
-
 from node.api.envoy import rbac, types
 from node.api.envoy.remote_callers import RemoteCallers, snapshots_for_callers
 from node.api.envoy.resources import resources

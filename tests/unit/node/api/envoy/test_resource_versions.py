@@ -1,7 +1,5 @@
 """A resource's version follows its content."""
 
-from __future__ import annotations
-
 from node.api.envoy.resources import version_of
 
 

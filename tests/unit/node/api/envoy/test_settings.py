@@ -1,7 +1,5 @@
 """Limits, ejection, timeouts and locality as Envoy's settings, read from entries as a Lictor sidecar reads them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The mesh listener's filter chains share their Lua code, in routes that are sent before the permissions."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

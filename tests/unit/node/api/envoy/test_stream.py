@@ -1,7 +1,5 @@
 """How an Envoy's stream ends, and what it reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Envoy checks only the head of a request, so it must drop trailers that could bypass those checks."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """An Envoy of an unsupported version is still served, with a warning in its health check."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

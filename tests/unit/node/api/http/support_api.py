@@ -1,7 +1,5 @@
 """Shared helpers for tests of the HTTP API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.api.http_api import Node

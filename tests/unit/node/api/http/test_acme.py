@@ -1,7 +1,5 @@
 """What the API and CLI report about an ACME certificate, and what they keep secret."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``/v1/agent/self`` statistics use Consul's names, which scripts rely on."""
 
-from __future__ import annotations
-
 from node.api.http.endpoints.agent_stats import raft_stats
 
 

@@ -1,7 +1,5 @@
 """Details in which responses match Consul's exactly, because client programs depend on them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

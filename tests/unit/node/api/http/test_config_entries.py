@@ -1,7 +1,5 @@
 """Config entries through ``/v1/config``, ``/v1/discovery-chain`` and ``lictor config``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Requests as Consul's CLI sends them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.api.http_api import serving

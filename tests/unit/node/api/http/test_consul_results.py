@@ -1,7 +1,5 @@
 """Responses in which generated sequences have found differences from Consul."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from functools import partial

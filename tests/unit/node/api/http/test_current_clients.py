@@ -1,7 +1,5 @@
 """What the clients of a current Consul send and expect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The API behind the web UI's gateway pages and labels."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Input that real clients send and that is unusual: it is accepted, with a warning where it may be a mistake."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``/v1/mesh/simulate`` judges the entries that change where calls arrive, or how permissions see them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

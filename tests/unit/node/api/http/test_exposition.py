@@ -1,7 +1,5 @@
 """Metrics as text for Prometheus and as Consul's JSON."""
 
-from __future__ import annotations
-
 import json
 import statistics
 

@@ -1,7 +1,5 @@
 """A changed field is harmless, judged, or ``depends`` for the calls in its scope."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

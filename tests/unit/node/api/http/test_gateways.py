@@ -1,7 +1,5 @@
 """Gateway status in the API: bound routes, errors, and the services behind each gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

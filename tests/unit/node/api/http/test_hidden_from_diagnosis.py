@@ -1,7 +1,5 @@
 """``lictor why``, ``top`` and ``sidecars`` do not report what ACLs hide as absent."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from contextlib import redirect_stderr, redirect_stdout

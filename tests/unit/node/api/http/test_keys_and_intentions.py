@@ -1,7 +1,5 @@
 """Intentions, keys, sessions and transactions through the HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

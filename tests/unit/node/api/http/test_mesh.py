@@ -1,7 +1,5 @@
 """``/v1/mesh/traffic``, from a sidecar's report to the API client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Log streaming: a level per reader, one line per entry, and cleanup after a reader disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

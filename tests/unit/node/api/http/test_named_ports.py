@@ -1,7 +1,5 @@
 """Named ports in registrations, the catalog and DNS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The command that Nomad runs to generate an Envoy bootstrap."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generators name their types after the OpenAPI document's components, so a released name stays."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Intentions whose source is in a peer, through the HTTP API and ``apply``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.api.desired_state.rows import batch_operation, intention_from_api, parse_rows

@@ -1,7 +1,5 @@
 """Consul-compatible ``/v1/query`` endpoints, and the results of executing a query."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Catalog registrations with a misplaced field are rejected with an error that says where it belongs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The response to a write warns of a rule that will not do what it says."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Service summaries for the web UI report health as callers see it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.api.http_api import serving

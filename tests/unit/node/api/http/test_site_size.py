@@ -1,7 +1,5 @@
 """Endpoints that describe a small part of a site do not read all of it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The HTTP API's listen addresses, and who may use each."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import ssl

@@ -1,7 +1,5 @@
 """A failed snapshot transfer names its datacenter, and a failed restore reports its outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A write warns of a subset that will have no instances."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -2,8 +2,6 @@
 that the next plan is empty. The provider sends ``Content-Type`` twice with every write.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The walkthrough's requests, in its order, against one node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.api.http_api import serving

@@ -1,7 +1,5 @@
 """Without a token, an agent may register only the service names that its node already has."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

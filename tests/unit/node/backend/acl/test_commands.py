@@ -1,7 +1,5 @@
 """The exact permissions of the writes that depend on stored rows, on an agent and on a server."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import AsyncMock

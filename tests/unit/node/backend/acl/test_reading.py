@@ -1,7 +1,5 @@
 """Filtered reads with a token that changes during the wait, from this datacenter and from another."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a permission falls back to, what a denial reveals, and which rows a weaker token loses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

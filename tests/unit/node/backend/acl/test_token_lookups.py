@@ -1,7 +1,5 @@
 """When a request sends the versions of its tokens to the leader, and when it runs again with the leader's."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

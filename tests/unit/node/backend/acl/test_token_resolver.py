@@ -1,7 +1,5 @@
 """A token that the leader knows, while this node's stale reads are behind or ahead of that."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

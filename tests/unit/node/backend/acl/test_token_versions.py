@@ -1,7 +1,5 @@
 """A request that runs again, because the leader has found its token outdated."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

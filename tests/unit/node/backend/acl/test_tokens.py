@@ -1,7 +1,5 @@
 """The limits of tokens, the watch on one, and the agent's own tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

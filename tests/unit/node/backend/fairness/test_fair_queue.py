@@ -1,7 +1,5 @@
 """Flows share a queue by their cost, also when they come and go."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Large writes take turns, and give their part of the window back however they end."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The fair scheduler, on a CPU clock that only the requests advance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a caller has cost is remembered for a bounded time, and for a bounded number of callers."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.fairness import usage

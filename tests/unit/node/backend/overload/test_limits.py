@@ -1,7 +1,5 @@
 """Configured limits apply while the cluster has adopted them, and end when it or the configuration withdraws them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A shared rate limit, and Consul's keys for it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

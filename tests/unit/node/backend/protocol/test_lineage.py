@@ -1,7 +1,5 @@
 """Which cluster a host follows after each kind of recovery, and after each kind of mistake."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 

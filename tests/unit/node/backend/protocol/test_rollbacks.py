@@ -1,7 +1,5 @@
 """Which writes a backup and a cluster have in common."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.rollbacks import Rollback, Rollbacks, decode_rollbacks, last_common_index

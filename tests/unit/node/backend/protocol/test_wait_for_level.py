@@ -1,7 +1,5 @@
 """An upgraded agent waits for servers that are still starting, but not for older ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.levels import level_error, wait_for_level

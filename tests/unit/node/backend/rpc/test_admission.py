@@ -1,7 +1,5 @@
 """The handshake queue (first in, first out, servers first, bounded), and the ALPN of a ClientHello."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """Flow control between clusters, on a link whose bytes the test delivers."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncIterator

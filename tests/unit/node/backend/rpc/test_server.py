@@ -1,7 +1,5 @@
 """RPC over real TLS: responses, errors, streams, uploads, deadlines, limits and connection loss."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

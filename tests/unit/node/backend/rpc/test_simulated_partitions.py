@@ -1,7 +1,5 @@
 """Which messages a simulated partition drops."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.rpc.simulated_partitions import FaultFilter

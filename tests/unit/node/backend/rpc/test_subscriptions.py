@@ -1,7 +1,5 @@
 """Subscriptions have their own limit, are paced by the agent, and are started in slices by the server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A snapshot transfer may be slow and has flow control, but fails if the peer is silent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sorting by locality (node, zone, region, then the rest) over HTTP and DNS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A peer's exported protocol, resolver and splitter, from its entries to the plan of the importing upstream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

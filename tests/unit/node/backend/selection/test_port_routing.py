@@ -1,7 +1,5 @@
 """A service's port table outlasts its instances, and a call keeps its port at each target."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

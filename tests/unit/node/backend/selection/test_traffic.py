@@ -1,7 +1,5 @@
 """What a sidecar receives from config entries: the plan, each target's instances, and its service defaults."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Large results: one version, cut into pages that survive changes, and shared between readers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

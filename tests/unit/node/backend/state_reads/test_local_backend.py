@@ -1,7 +1,5 @@
 """The in-process backend: exactly-once writes, reads, blocking queries and view deltas."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

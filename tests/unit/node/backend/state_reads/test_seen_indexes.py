@@ -1,7 +1,5 @@
 """Which writes and reads make a node look up its tokens again."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.wire import ACL_COMMANDS

@@ -1,7 +1,5 @@
 """Views streamed over RPC: subscription, resumption, backpressure, cancellation and cleanup on disconnect."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

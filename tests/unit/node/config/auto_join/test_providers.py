@@ -1,7 +1,5 @@
 """The cloud providers, against a mock of their APIs and metadata services on loopback."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import ssl

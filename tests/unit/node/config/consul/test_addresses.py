@@ -1,7 +1,5 @@
 """Addresses and templates in Consul's configuration."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.config.consul.addresses import BadAddress, default_advertise_address, resolve

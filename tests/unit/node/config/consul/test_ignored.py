@@ -1,7 +1,5 @@
 """Settings that are accepted without effect are named in a warning."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

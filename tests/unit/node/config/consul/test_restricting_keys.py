@@ -1,7 +1,5 @@
 """A key that restricts access is enforced, or stops the start."""
 
-from __future__ import annotations
-
 import grp
 import os
 import ssl

@@ -1,7 +1,5 @@
 """What Consul starts with, Lictor starts with, unless that would leave the cluster open or misroute traffic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Translating a Consul agent's configuration."""
 
-from __future__ import annotations
-
 import base64
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Small input that would grow without limit is refused before it grows."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """JSON with common syntax mistakes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients compiled from Consul's types send the zero values of fields that Lictor does not know."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

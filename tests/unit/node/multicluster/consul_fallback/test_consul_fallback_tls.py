@@ -1,7 +1,5 @@
 """The TLS settings of ``consul_fallback``, against a server that verifies clients."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

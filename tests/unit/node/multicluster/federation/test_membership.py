@@ -1,7 +1,5 @@
 """The rules by which joins, updates and removals change the links table."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

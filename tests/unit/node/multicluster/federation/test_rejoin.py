@@ -1,7 +1,5 @@
 """Which joins need an operator's choice. Both sides must come to the same result."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Which results a remote watch stores, and the indexes that its readers see."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Which incarnation of a peer is followed, given the heartbeats that each one answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.multicluster.peering.incarnations import Sightings, after_sightings, follows

@@ -1,7 +1,5 @@
 """Two state machines, and replication between them without any I/O."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.acl.tokens import hash_secret

@@ -1,7 +1,5 @@
 """Reading objects that change between pages."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.errors import Busy

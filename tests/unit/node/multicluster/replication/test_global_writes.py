@@ -1,7 +1,5 @@
 """Writes that a secondary forwards to the primary."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which datacenter is the primary."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from node.multicluster.replication import roles

@@ -1,7 +1,5 @@
 """A secondary's copy of the global objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

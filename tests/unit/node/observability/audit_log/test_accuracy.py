@@ -1,7 +1,5 @@
 """A record shows what its write did, in the terms of its author."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The record of an operator RPC has its outcome."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import msgspec

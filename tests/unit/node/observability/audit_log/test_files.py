@@ -1,7 +1,5 @@
 """The audit log's files: restarts, rotation, gaps, and what `verify` finds in them."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import AsyncIterator, Callable

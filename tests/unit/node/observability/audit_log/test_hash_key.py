@@ -1,7 +1,5 @@
 """The leader creates the audit log's hash key, which also tells other servers that the log is on."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import Mock

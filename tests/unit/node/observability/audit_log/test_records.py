@@ -1,7 +1,5 @@
 """What the audit log shows of a command, and what it never shows."""
 
-from __future__ import annotations
-
 import contextvars
 
 import msgspec

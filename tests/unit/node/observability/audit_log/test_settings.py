@@ -1,7 +1,5 @@
 """How the audit log is turned on."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A port that was closed under traffic is a problem until its clients have moved."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

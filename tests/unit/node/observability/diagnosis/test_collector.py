@@ -1,7 +1,5 @@
 """Who sees what an agent says about itself."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

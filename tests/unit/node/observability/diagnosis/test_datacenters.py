@@ -1,7 +1,5 @@
 """Which states of replication and joins are problems, and for whom."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The catalog is consistent, a new rule needs nothing but its code, and severity follows impact."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 from collections.abc import Iterator

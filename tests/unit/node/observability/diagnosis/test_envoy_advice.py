@@ -1,7 +1,5 @@
 """The diagnostics for a service behind Envoy name the right component, and advise only what works with Envoy."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

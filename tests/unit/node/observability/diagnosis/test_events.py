@@ -1,7 +1,5 @@
 """What a diagnosis takes from the history: when findings began and ended, and which changes it blames."""
 
-from __future__ import annotations
-
 from node.backend.protocol.audit_log_rpcs import Actor
 from node.backend.protocol.history_rpcs import Entry, RowChange
 from node.observability.diagnosis.collector.changes import _suspects

@@ -1,7 +1,5 @@
 """``lictor why`` blames a request only for the failures that concern it."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.rules.streaks import concerns
 from proxy.message.head import RequestHead
 from proxy.message.headers import Headers

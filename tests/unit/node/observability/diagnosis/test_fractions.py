@@ -1,7 +1,5 @@
 """A finding says which fraction of the calls fails only if its streak has counted all of them."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

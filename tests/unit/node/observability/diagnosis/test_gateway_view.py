@@ -1,7 +1,5 @@
 """The state of an ACME order, as the web UI shows it."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.observability.diagnosis.gateway_view import GatewayViews

@@ -1,7 +1,5 @@
 """What ``lictor status`` and ``lictor why`` report about pods and synced Services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The findings about overloaded servers."""
 
-from __future__ import annotations
-
 from node.backend.overload.callers import costliest
 from node.backend.protocol.load_rpcs import CallerLoad, Load, ServerLoad
 from node.observability.diagnosis.evidence import Evidence

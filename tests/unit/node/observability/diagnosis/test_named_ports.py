@@ -1,7 +1,5 @@
 """What ``status`` and ``why`` say about named ports, and about instances that are dialed directly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A terminated peering is reported once, in place of its symptoms."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.clusters import Peerings
 from node.observability.diagnosis.findings import STOPPED
 from raftstate.model.rows.peering import TERMINATED, Peering

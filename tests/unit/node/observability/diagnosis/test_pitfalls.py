@@ -1,7 +1,5 @@
 """Configuration under which some calls will fail is named before any does, and the mesh stays healthy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Each problem is reported once, with its cause and the affected calls, most severe first."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The findings about Lictor's own processes and their links to the servers, in ``status`` and ``check``."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Backups and keys that derive from ``encrypt`` are reported, but never make a mesh unhealthy."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.diagnosis.evidence import diagnose

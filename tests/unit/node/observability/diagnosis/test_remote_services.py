@@ -1,7 +1,5 @@
 """How ``lictor status`` describes services in other clusters."""
 
-from __future__ import annotations
-
 from cli.commands.observe.overview import status_lines
 from node.observability.diagnosis.routing import Routing
 from tests.support.diagnosis.evidence import diagnose

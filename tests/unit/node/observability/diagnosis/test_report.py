@@ -1,7 +1,5 @@
 """Every declared object has a state, and every sustained failure is reported once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Findings follow from the facts that real proxies report, however their messages are worded."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

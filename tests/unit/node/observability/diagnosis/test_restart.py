@@ -1,7 +1,5 @@
 """The restart command suggested for a stopped sidecar or gateway does not change its registration."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.agent.local import LocalState, SidecarOrigin

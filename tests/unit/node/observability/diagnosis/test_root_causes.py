@@ -1,7 +1,5 @@
 """``status`` and ``why`` start with the root cause, however far upstream it is, and their advice fits it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A 5xx that the client causes is not an error of the route."""
 
-from __future__ import annotations
-
 from node.observability.diagnosis.rules.streaks import server_errors
 from proxy.http.counters import RouteCounters
 from raftstate.model.proxy.observations import INGRESS, FailureStreak

@@ -1,7 +1,5 @@
 """A remedy starts with a routing entry only if that entry can explain the failure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

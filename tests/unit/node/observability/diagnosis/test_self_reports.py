@@ -1,7 +1,5 @@
 """A finding quotes what a process has said about itself, and claims nothing that nobody has seen."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

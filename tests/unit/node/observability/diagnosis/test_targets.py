@@ -1,7 +1,5 @@
 """Failed lookups, and failed connections that leave the mesh."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Blocked upstream ports are problems, and a few abandoned requests are not."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

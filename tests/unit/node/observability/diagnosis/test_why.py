@@ -1,7 +1,5 @@
 """``lictor why`` names the first obstacle for each kind of failed call."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """``lictor why URL`` applies a rule's rewrites and redirects as the gateway does."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace as Fake
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which objects a plan covers, and what prevents it."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 

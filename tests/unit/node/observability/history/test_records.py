@@ -1,7 +1,5 @@
 """What the history records, who may read it, and what an undo refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

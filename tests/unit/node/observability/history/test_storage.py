@@ -1,7 +1,5 @@
 """The history's files: restarts, limits, damage, purges, and copies between servers."""
 
-from __future__ import annotations
-
 import errno
 import random
 import time

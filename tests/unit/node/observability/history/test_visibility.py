@@ -1,7 +1,5 @@
 """Who may see a change, and which evictions concern a plan."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from node.backend.protocol import history_rpcs as h

@@ -1,7 +1,5 @@
 """Which agents are reported for access settings that differ from the servers'."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.access_settings import AccessDefaults, differences

@@ -1,7 +1,5 @@
 """Percentiles and breakdowns, from a proxy's counters to the servers' sums."""
 
-from __future__ import annotations
-
 import math
 import random
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """The callers' counts are used only for services that do not report their own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarState

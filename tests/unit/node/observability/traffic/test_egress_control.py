@@ -1,7 +1,5 @@
 """Connections that leave the mesh: their totals, the entries learned from them, and the effects of a change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of harmless and judged fields names real fields, and no new field inherits a verdict."""
 
-from __future__ import annotations
-
 from msgspec import inspect
 
 from node.observability.traffic.entry_fields import FIELDS, differences, harmless, judged, set_fields

@@ -1,7 +1,5 @@
 """The last hour of a service's traffic."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

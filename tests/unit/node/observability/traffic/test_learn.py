@@ -1,7 +1,5 @@
 """Intentions learned from traffic allow all observed calls and nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """With an API's routes, learned intentions allow new names, and no further operation."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An agent's call statistics: monotonic totals and recent rates."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.reports import PAIRS_MAX, AgentTraffic, PairTraffic

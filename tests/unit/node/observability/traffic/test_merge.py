@@ -1,7 +1,5 @@
 """The mesh's traffic from the reports of its agents."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState, read_report

@@ -1,7 +1,5 @@
 """The comparison of two regular expressions agrees with RE2 on every short path."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

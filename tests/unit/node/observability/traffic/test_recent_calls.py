@@ -1,7 +1,5 @@
 """Which of a pair's requests belong to a period."""
 
-from __future__ import annotations
-
 from node.observability.traffic.recent_calls import recent_requests, requests_since
 from tests.support.traffic.observed import NOW, pair
 

@@ -1,7 +1,5 @@
 """Calls are charted once, and at their own time, whatever restarts or reconnects between a sidecar and a server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from unittest.mock import Mock

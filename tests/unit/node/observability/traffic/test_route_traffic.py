@@ -1,7 +1,5 @@
 """Rates and latencies of a gateway's routes, from the counters that it reports."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.backend.protocol.reports import AgentTraffic, RouteTraffic, SidecarState

@@ -1,7 +1,5 @@
 """Simulating the effect of an intention change on observed calls."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """An agent's totals by subset, from which a canary's samples are taken."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.observability.traffic import breakdown_ledger

@@ -1,7 +1,5 @@
 """Reaching the API server."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl

@@ -1,7 +1,5 @@
 """A ClusterIP reaches only the pods that its Service selects, at its ``targetPort``, or else nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

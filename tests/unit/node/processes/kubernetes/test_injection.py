@@ -1,7 +1,5 @@
 """What the injector does to a pod, and how the sidecar runs the application's probes."""
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import replace

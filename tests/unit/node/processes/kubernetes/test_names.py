@@ -1,7 +1,5 @@
 """Operators write and read service accounts and Services by their names in Kubernetes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

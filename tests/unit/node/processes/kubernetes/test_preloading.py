@@ -1,7 +1,5 @@
 """Which upstreams a pod's sidecar gets before its first call."""
 
-from __future__ import annotations
-
 from node.agent.proxy_config.preloading import preloaded_upstreams
 from raftstate.model.proxy.transparent import ON_DEMAND_MAX, ClusterIpRoute, MeshService, upstream_name
 

@@ -1,7 +1,5 @@
 """From Services and pods, through the state and an agent, to the endpoints that a sidecar gets."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``lictor kubernetes setup`` against a real API: identities, migration, and the token of catalog sync."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """The plans of catalog sync: what is written, and what is left alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The warnings about pods that cannot join the mesh, and about the injector."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The user's arguments for Envoy replace Lictor's defaults, because Envoy rejects a repeated option."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.processes.sidecar.envoy_run import command_line

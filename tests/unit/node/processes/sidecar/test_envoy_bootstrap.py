@@ -1,7 +1,5 @@
 """Settings of ``proxy-defaults`` and flags in Envoy's bootstrap."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

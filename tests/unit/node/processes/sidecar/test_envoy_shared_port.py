@@ -1,7 +1,5 @@
 """``lictor connect envoy`` warns if another process, such as a frozen Envoy, already listens on its port."""
 
-from __future__ import annotations
-
 import socket
 
 from node.processes.sidecar import envoy_run

@@ -1,7 +1,5 @@
 """How a sidecar's registration determines its listen address."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Before a sidecar serves: waiting for the agent, choosing ports, keeping a registration, and taking over."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import os

@@ -1,7 +1,5 @@
 """What a sidecar records about itself for ``lictor status``."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

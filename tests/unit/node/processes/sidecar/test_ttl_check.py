@@ -1,7 +1,5 @@
 """The TTL check of a gateway, or of an app without a port."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

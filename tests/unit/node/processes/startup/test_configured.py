@@ -1,7 +1,5 @@
 """Registering the definitions in configuration files with a running agent."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

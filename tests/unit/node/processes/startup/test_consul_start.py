@@ -1,7 +1,5 @@
 """What an agent with a Consul configuration keeps of its generated files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

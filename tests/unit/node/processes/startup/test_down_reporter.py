@@ -1,7 +1,5 @@
 """What a node that cannot start tells the servers, and how often."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

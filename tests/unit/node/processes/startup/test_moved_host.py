@@ -1,7 +1,5 @@
 """Which edits of ``retry_join`` count as a change."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.processes.startup.moved_host import digests_of

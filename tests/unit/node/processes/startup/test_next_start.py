@@ -1,7 +1,5 @@
 """A running agent notices the changes that would stop its next start."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """Small parts of a node's process: data directory, log lines, errors."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """A reload, or a restart, removes only what a file owns."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

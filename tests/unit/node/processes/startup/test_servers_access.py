@@ -1,7 +1,5 @@
 """A client agent becomes as strict as its servers, and never looser than its files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When an external CA's chain and Vault's token end, and what `lictor status` makes of it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which path is taken from an external CA's bundle, and which names its constraints permit."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which chains of an external CA are accepted, and which names their constraints leave to a leaf."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

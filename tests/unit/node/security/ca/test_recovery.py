@@ -1,7 +1,5 @@
 """Streams that are encrypted to a recovery key."""
 
-from __future__ import annotations
-
 import io
 import os
 

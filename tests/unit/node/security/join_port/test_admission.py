@@ -1,7 +1,5 @@
 """Which hosts a server admits, given what they have proved."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Binding rules: mapping JWT claims to an ACL token's permissions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

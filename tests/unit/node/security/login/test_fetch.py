@@ -1,7 +1,5 @@
 """Fetching from an identity provider: one JSON object, with size and time limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

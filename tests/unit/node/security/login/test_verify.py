@@ -1,7 +1,5 @@
 """JWT verification for logins: signature, issuer, audience and validity period."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The exact lifetime of a bearer token that lacks a time, and the selectors that a binding rule may have."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import jwt

@@ -1,7 +1,5 @@
 """How a certificate names its subject and its issuer."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

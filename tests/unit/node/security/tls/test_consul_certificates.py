@@ -1,7 +1,5 @@
 """What a signature with a certificate from a Consul configuration proves."""
 
-from __future__ import annotations
-
 import datetime
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every connection between nodes uses TLS 1.3, and a full handshake with a certificate for one node."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from types import SimpleNamespace

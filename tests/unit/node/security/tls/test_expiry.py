@@ -1,7 +1,5 @@
 """Certificates are parsed without the cryptography package, with the same results."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

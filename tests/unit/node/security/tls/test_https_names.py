@@ -1,7 +1,5 @@
 """The names in HTTPS certificates, and the edit of ``cluster.toml`` that turns HTTPS on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.config.file import parse_config

@@ -1,7 +1,5 @@
 """Join tokens: mutual authentication of a host and a server, and what each rejects."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

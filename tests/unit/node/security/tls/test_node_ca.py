@@ -1,7 +1,5 @@
 """Which nodes can connect to each other during a rotation of the node CA."""
 
-from __future__ import annotations
-
 import datetime
 import random
 import ssl

@@ -1,7 +1,5 @@
 """Loading users' certificates and keys: errors name the file and the cause, and there is never a prompt."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """When a node repeats a renewal that has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Whose expiry ends a node's certificate, and who may read its secrets."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 from pathlib import Path

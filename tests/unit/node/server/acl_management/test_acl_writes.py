@@ -1,7 +1,5 @@
 """The checks that a server makes itself for batches and ACL writes."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A token cannot be revoked while a server's configuration names it."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

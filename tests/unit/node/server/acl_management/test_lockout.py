@@ -1,7 +1,5 @@
 """No ACL write may leave the cluster without a permanent management token."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock
 

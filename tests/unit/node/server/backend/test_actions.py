@@ -1,7 +1,5 @@
 """What servers record about automatic actions, and report to ``lictor status``."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A server's reads of its own state after writes that it has not applied yet."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """A server that falls behind hands its reads, waits and streams to the leader, and takes them back."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import aclosing, asynccontextmanager

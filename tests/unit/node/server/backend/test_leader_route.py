@@ -1,7 +1,5 @@
 """Forwarding to the leader: what is retried, and what a failure implies about the outcome."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

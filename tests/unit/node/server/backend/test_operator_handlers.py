@@ -1,7 +1,5 @@
 """Operator commands are safe to retry when their response is lost in a leader change."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, cast
 

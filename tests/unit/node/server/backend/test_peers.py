@@ -1,7 +1,5 @@
 """The connections between servers."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from functools import partial

@@ -1,7 +1,5 @@
 """A server that has stopped responding is skipped, and a slow one is not."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Only failures that last make an agent stuck."""
 
-from __future__ import annotations
-
 from node.server.backend.stuck_agents import StuckAgents
 
 

@@ -1,7 +1,5 @@
 """Encryption of ACL token secrets."""
 
-from __future__ import annotations
-
 from node.security.ca.key_ring import KeyRing
 from node.server.backend.token_secrets import TokenSecrets
 

@@ -1,7 +1,5 @@
 """The countdown to the end of an upgrade's hold, and the first raise of a new cluster's level."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """External node checks: agents run those that the servers assign, and take over from each other."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """What the leader concludes from silence, and what it forgets when a node or its leadership returns."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

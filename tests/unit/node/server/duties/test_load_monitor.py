@@ -1,7 +1,5 @@
 """A server reports its stalls and the elections that it saw, and forgets them once it has recovered."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Lock delays and the age of request IDs are measured on the servers' monotonic clocks."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

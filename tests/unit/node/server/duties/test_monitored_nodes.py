@@ -1,7 +1,5 @@
 """The set of nodes that the leader monitors is current after each change, and is read only when needed."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.server.duties import liveness as module

@@ -1,7 +1,5 @@
 """When the leader removes a silent node, depending on how many others are silent."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.server.duties.silent_nodes import TOGETHER_FACTOR, TOGETHER_S, SilentNodes

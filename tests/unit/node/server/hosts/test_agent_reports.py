@@ -1,7 +1,5 @@
 """A step of a node CA rotation is complete only by reports about that step."""
 
-from __future__ import annotations
-
 from node.backend.protocol.wire import AgentsReport
 from node.server.hosts.agent_reports import AgentReports, LaggingNodes
 

@@ -1,7 +1,5 @@
 """A server records each certificate that a client agent uses, once, and cuts off the banned ones."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock

@@ -1,7 +1,5 @@
 """Whom an expulsion refuses or removes, and what it warns of."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, call
 

@@ -1,7 +1,5 @@
 """What a server accepts as the proof of a host or datacenter that has no join token."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

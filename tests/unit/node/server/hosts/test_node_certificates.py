@@ -1,7 +1,5 @@
 """Node certificates issued by the servers."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import time

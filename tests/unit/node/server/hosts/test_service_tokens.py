@@ -1,7 +1,5 @@
 """A host gets a service's token only with its own proof, and only while both are as they were issued."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Autopilot's rules: which servers are healthy, and which may be removed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Clocks are judged by the servers' median, and a contradicted one makes no irreversible decision."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import time

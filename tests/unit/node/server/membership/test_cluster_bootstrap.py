@@ -1,7 +1,5 @@
 """A cluster is bootstrapped once, and only if all initial servers have empty disks; otherwise its state is kept."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The leader believes that a member has lost its data only if no other process may be that member."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A server at a new address starts only once nothing runs, or may run, at its previous one."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

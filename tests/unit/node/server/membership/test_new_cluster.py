@@ -1,7 +1,5 @@
 """Who may start again without a command, and when the command has an effect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

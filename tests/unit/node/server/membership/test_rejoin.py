@@ -1,7 +1,5 @@
 """The marker of a server that lost its Raft data stops it from bootstrapping or voting again, after any crash."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A crash during bootstrap leaves either all of the initial entries or a disk that counts as empty."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

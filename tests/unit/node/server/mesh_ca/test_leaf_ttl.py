@@ -1,7 +1,5 @@
 """The configured `leaf_ttl` applies to new certificates, including after it is changed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

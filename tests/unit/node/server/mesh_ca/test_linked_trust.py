@@ -1,7 +1,5 @@
 """What a cluster accepts as the trust of a linked cluster, and how long it keeps it."""
 
-from __future__ import annotations
-
 import msgspec
 from cryptography import x509
 from msgspec.structs import replace

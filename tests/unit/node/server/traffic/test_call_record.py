@@ -1,7 +1,5 @@
 """What servers remember of their agents' reports, and what they send each other."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

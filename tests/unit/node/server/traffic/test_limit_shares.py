@@ -1,7 +1,5 @@
 """A rate limit shared by several gateways, in simulated time: a client's total rate across all of them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Taps on the servers: each reader gets every call once, from whichever server has it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Live traffic on a server: report scheduling, and aggregation across servers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

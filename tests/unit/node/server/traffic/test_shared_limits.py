@@ -1,7 +1,5 @@
 """How the leader divides shared rate limits among the agents that report demand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which addresses a terminating gateway uses for an external service, and in which order."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

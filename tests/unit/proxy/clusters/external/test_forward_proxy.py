@@ -1,7 +1,5 @@
 """A terminating gateway reaches external services through a forward proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Requests to an external service are balanced, pooled and follow its endpoints, over both HTTP versions."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """A call to one host of a ``Destination`` arrives at that host, or fails."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Which TLS files a gateway accepts for an external service, and how it explains a failed handshake."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shared helpers for tests of inbound HTTP/1.1."""
 
-from __future__ import annotations
-
 GET = b"GET /x HTTP/1.1\r\nHost: db\r\n\r\n"
 
 

@@ -1,7 +1,5 @@
 """The inbound HTTP filter, request by request, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

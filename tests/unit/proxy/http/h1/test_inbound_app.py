@@ -1,7 +1,5 @@
 """Inbound HTTP/1.1 with a local app that closes, resets, hangs or sends an invalid response."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

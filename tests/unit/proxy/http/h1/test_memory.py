@@ -1,7 +1,5 @@
 """Incomplete HTTP/1.1 heads and trailers count against the memory budget."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Unusual HTTP/1.1 that real programs send: custom methods, bare line feeds and tunnels."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from email.utils import parsedate_to_datetime

@@ -1,7 +1,5 @@
 """Frames and ends of a connection for tests of the HTTP/2 core."""
 
-from __future__ import annotations
-
 import struct
 
 from h2.errors import ErrorCodes

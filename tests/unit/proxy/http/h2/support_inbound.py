@@ -1,7 +1,5 @@
 """An inbound HTTP/2 connection between a scripted client and a scripted app."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """An outbound HTTP/2 connection between a scripted app and scripted instances."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """HTTP/2 connections to the local app: stream limits, GOAWAY and connection loss."""
 
-from __future__ import annotations
-
 import asyncio
 
 import h2.config

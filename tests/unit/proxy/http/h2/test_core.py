@@ -4,8 +4,6 @@
 the error codes sent to the peer, and the cases where it is stricter than the package.
 """
 
-from __future__ import annotations
-
 import struct
 
 import pytest

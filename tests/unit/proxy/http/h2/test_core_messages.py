@@ -1,7 +1,5 @@
 """Malformed HTTP/2 messages, and what happens to their streams."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.http.h2.core import INFORMATIONAL_MAX, Http2Core

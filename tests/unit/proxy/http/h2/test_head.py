@@ -1,7 +1,5 @@
 """Which headers of an HTTP/2 header list reach the filters and the peer."""
 
-from __future__ import annotations
-
 import pytest
 
 from proxy.http.h2 import request

@@ -1,7 +1,5 @@
 """The inbound HTTP/2 filter, in memory: buffer limits and backpressure with a misbehaving client."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """HTTP/2 data buffered for stalled peers counts against the sidecar's memory budget, and is bounded by it."""
 
-from __future__ import annotations
-
 import h2.events
 import pytest
 from h2.errors import ErrorCodes

@@ -1,7 +1,5 @@
 """Outbound HTTP/2, in memory: retries, buffering, and invalid input from either end."""
 
-from __future__ import annotations
-
 import asyncio
 
 import h2.connection

@@ -1,7 +1,5 @@
 """Receive windows grow for a distant peer, within the memory budget."""
 
-from __future__ import annotations
-
 import asyncio
 
 import h2.events

@@ -1,7 +1,5 @@
 """The metrics that the alert on expiring gateway certificates uses."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

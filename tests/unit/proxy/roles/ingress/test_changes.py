@@ -1,7 +1,5 @@
 """A gateway applies one change with the same work among few and many routes, certificates and instances."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

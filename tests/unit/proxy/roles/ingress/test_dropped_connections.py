@@ -1,7 +1,5 @@
 """Connections that a gateway closes before serving them are reported as failures of a listener."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Calls that a gateway rejects are counted against the requested service."""
 
-from __future__ import annotations
-
 from proxy.telemetry.refusals import LocalRejections
 from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpstream
 from tests.support.gateways.ingress import listener_upstream, to_all

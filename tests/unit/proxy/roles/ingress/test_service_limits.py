@@ -1,7 +1,5 @@
 """Retries and circuit breakers of the services behind one listener."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Templates of prepared queries."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftstate.model.rows.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, QueryTemplate, ServiceQuery

@@ -1,7 +1,5 @@
 """The SNI name that identifies a caller is always a valid DNS name and is distinct for each caller."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

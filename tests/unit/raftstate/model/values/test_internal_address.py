@@ -1,7 +1,5 @@
 """Which addresses count as internal."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,7 +1,5 @@
 """The exact text of times, which is stored and compared."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Orders against a real ACME server, and how failures are reported."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

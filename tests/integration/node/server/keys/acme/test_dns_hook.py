@@ -1,7 +1,5 @@
 """The hook program that publishes the TXT records of DNS-01 challenges."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from functools import partial

@@ -1,7 +1,5 @@
 """ACME orders on the leader. The current certificate is served until its replacement is ready."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Shared helpers for tests of the ACL HTTP API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Consul-compatible ``/v1/acl`` endpoints, and in-flight requests whose token changes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

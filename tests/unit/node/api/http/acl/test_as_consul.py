@@ -1,7 +1,5 @@
 """Names, rules and built-in policies that follow current Consul."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

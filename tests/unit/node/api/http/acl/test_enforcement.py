@@ -1,7 +1,5 @@
 """ACL enforcement in the HTTP API, DNS and streams, and token expiry."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A token sees each row of the mesh's traffic only with every permission for it."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Only root, with the host's token and on the host's socket, operates the agent."""
 
-from __future__ import annotations
-
 import os
 import struct
 from itertools import product

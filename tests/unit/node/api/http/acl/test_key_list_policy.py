@@ -1,7 +1,5 @@
 """``acl.enable_key_list_policy``: listing keys requires the ``list`` permission, at the API and at the servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ``kubernetes`` auth method, against a mock API server on loopback."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

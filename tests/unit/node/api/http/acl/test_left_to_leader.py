@@ -1,7 +1,5 @@
 """The leader authorizes a write that depends on stored rows, with the same result as the receiving node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import product

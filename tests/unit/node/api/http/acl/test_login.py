@@ -1,7 +1,5 @@
 """Logging in over HTTP, with JWTs from a provider on loopback and through a browser."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A service or check that a token may not read is treated as unknown, and each run of a request is checked anew."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """An ACL write that is repeated with its request ID returns the first result, although it would differ now."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Only a token that may take a snapshot reads the secrets among the internal keys, at the API and at the servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """A prediction tells a token that hidden calls exist, but not whose they are."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

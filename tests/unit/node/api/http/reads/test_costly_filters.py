@@ -1,7 +1,5 @@
 """A filter is compiled and applied in slices, on a CPU clock that only its comparisons advance."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Long lists are streamed, in every format and through both HTTP front ends."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import itertools

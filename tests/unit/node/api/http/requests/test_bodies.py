@@ -1,7 +1,5 @@
 """Every route reports an invalid request body instead of misinterpreting it."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A private key in the wrong field reaches neither the error response nor the log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import quote, quote_plus
 

@@ -1,7 +1,5 @@
 """The log of API requests: what is logged, what never is, and how often."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

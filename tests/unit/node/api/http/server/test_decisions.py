@@ -1,7 +1,5 @@
 """What is decided about a request before its handler runs, and how old a cached result may be."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math

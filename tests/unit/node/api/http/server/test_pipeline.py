@@ -1,7 +1,5 @@
 """The steps of the pipeline that no endpoint's tests cover. Access control has its own."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The web UI's static files: content, response headers, and inclusion in every package."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

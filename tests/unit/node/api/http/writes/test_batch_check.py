@@ -1,7 +1,5 @@
 """``PUT /v1/batch/check`` rejects the same input as ``PUT /v1/batch``, and writes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Which services and gateways support rate limits, fault injection and mirroring."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A retired default applies in every cluster, and cannot be turned off anew."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands that revoke an instance on one node."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

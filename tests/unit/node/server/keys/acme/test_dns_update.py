@@ -1,7 +1,5 @@
 """Dynamic updates (RFC 2136) that publish the TXT records of DNS-01 challenges."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing

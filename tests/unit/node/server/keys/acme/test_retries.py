@@ -1,7 +1,5 @@
 """Orders survive bad nonces, ``Retry-After`` and a slow CA, and renewals send ``replaces`` (RFC 9773)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

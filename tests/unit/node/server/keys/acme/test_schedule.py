@@ -1,7 +1,5 @@
 """When certificates are ordered, renewed and retried."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

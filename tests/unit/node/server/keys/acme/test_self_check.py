@@ -1,7 +1,5 @@
 """A server's self-check that hostnames resolve to responding gateways."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a rollout advances, waits, pauses and rolls back."""
 
-from __future__ import annotations
-
 from math import comb
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The limits of a rollout's rules, from both sides."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

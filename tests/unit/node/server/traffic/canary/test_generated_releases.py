@@ -1,7 +1,5 @@
 """Generated releases: good ones are promoted, also on a busy machine, and bad ones are withdrawn in bounded time."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The leader's job decides on what agents report and the catalog shows, and stops when it should."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

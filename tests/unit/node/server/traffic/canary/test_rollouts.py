@@ -1,7 +1,5 @@
 """Which versions get calls as rollouts are started, steered and ended through the API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Shared helpers for tests of the HTTP listener."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

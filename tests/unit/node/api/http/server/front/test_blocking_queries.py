@@ -1,7 +1,5 @@
 """Parked requests: blocking queries with the same head are answered by one run of the handler."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Connections to the HTTP listener: pipelining, handover to aiohttp, failures and disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A stopping agent responds to every request on the connections that it has accepted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

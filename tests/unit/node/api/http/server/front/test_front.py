@@ -1,7 +1,5 @@
 """The HTTP listener answers plain requests with the same bytes as aiohttp's protocol."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import patch

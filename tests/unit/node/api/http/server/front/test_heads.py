@@ -1,7 +1,5 @@
 """Which HTTP request heads the fast path parses, and which fall back to aiohttp."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A burst of requests starts in turns with those of other callers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

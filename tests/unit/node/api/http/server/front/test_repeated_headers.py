@@ -1,7 +1,5 @@
 """Repeated request headers: harmless ones are accepted, and ambiguous ones are rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`PlainRequest` stands in for aiohttp's request."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

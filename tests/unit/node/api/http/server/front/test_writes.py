@@ -1,7 +1,5 @@
 """Writes in progress: pipelining, disconnects and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path
