@@ -477,16 +477,14 @@ class ApiClient(Subjects):
         return headers
 
     def _exchange_error(self, error: OSError) -> Exception:
-        if self.endpoint.scheme == "https":
-            # With TLS 1.3, the agent rejects a client's certificate after the handshake.
-            if rejection := certificate_error(error, self.address, self.tls):
-                return rejection
+        # With TLS 1.3, the agent rejects a client's certificate after the handshake.
+        if self.endpoint.scheme == "https" and (rejection := certificate_error(error, self.address, self.tls)):
+            return rejection
         return _ConnectionLost(_describe(error) + self._advice_if_closed(error))
 
     def _connect_error(self, error: Exception) -> NoAgent:
-        if self.endpoint.scheme == "https":
-            if failure := handshake_error(error, self.address, self.tls):
-                return NoAgent(f"{failure}{self._advice_if_closed(error)}")
+        if self.endpoint.scheme == "https" and (failure := handshake_error(error, self.address, self.tls)):
+            return NoAgent(f"{failure}{self._advice_if_closed(error)}")
         advice = self.unreachable_advice
         return AgentDown(
             f"cannot reach an agent at {self.address} ({_describe(error)}{self._advice_if_closed(error)}). {advice}"

@@ -1,7 +1,5 @@
 """The routes that Lictor calls, with one module for each subject."""
 
-from typing import TYPE_CHECKING
-
 from node.api.client.subject import Sender
 lazy from node.api.client.subjects.acl import Acl
 lazy from node.api.client.subjects.agent import Agent

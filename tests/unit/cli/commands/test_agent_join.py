@@ -41,5 +41,5 @@ def test_a_file_without_a_token_is_refused_before_anything_is_sent(tmp_path: Pat
 
 def test_ports_are_not_ignored_on_a_host_that_has_joined(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "cluster.toml").write_text('[nodes.n]\nrole = "server"\nhttp_port = 9\n')
-    monkeypatch.setattr("node.processes.startup.main.run_agent", lambda files, _: files.local.node.http_port)
+    monkeypatch.setattr("cli.commands.agent.cluster_file.run_agent", lambda files, _: files.local.node.http_port)
     assert run(Args({"join": ["127.0.0.1:1"], "data-dir": str(tmp_path), "http-port": 1, "node": "n"}, [], [])) == 1

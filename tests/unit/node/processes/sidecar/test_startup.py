@@ -94,7 +94,8 @@ async def plan_of(node: Node, monkeypatch: pytest.MonkeyPatch, *words: str) -> S
         plans.append(plan)
         return 0
 
-    monkeypatch.setattr(process, "run_sidecar", note)
+    monkeypatch.setattr("cli.commands.connect.command.run_sidecar", note)
+    monkeypatch.setattr("cli.commands.connect.gateway.run_sidecar", note)
     assert await asyncio.to_thread(main, [*words, "-http-addr", node.url]) == 0
     return plans[0]
 
@@ -136,7 +137,7 @@ async def test_upstreams_keep_their_ports_after_a_clean_stop(tmp_path: Path, mon
         assert plan.ports.previous == {(UPSTREAM, name): port for name, port in ports.items()}
 
         plans: list[envoy_run.EnvoyPlan] = []
-        monkeypatch.setattr(envoy_run, "run_envoy", lambda plan, _: plans.append(plan) or 0)
+        monkeypatch.setattr(envoy, "run_envoy", lambda plan, _: plans.append(plan) or 0)
         monkeypatch.setattr(envoy, "_port_reservations", reservations := list[socket.socket]())
         words = "connect envoy -sidecar-for web -upstreams db,api -grpc-addr 127.0.0.1:1 -envoy-binary true"
         assert await asyncio.to_thread(main, [*words.split(), "-http-addr", node.url]) == 0

@@ -212,7 +212,7 @@ async def test_a_new_leader_restarts_an_interrupted_order(leader: Leader) -> Non
 
 async def test_a_certificate_for_another_key_is_not_stored(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
     request = directory.signing_request
-    monkeypatch.setattr(directory, "signing_request", lambda form: (Pair().key, request(form)[1]))
+    monkeypatch.setattr(orders, "signing_request", lambda form: (Pair().key, request(form)[1]))
     leader.want("shop.example")
     async with leader.leading():
         await eventually(lambda: bool(leader.row.problem))
