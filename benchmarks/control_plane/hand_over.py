@@ -13,6 +13,7 @@ import tempfile
 import threading
 import time
 from pathlib import Path
+from typing import override
 
 from benchmarks.support import results
 from cli.api.client import Api
@@ -34,6 +35,7 @@ class Loop(threading.Thread):
         self.done_at: list[float] = []
         self.failures: list[str] = []
 
+    @override
     def run(self) -> None:
         host, _, port = self._address.partition(":")
         connection = http.client.HTTPConnection(host, int(port), timeout=10)

@@ -21,6 +21,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import override
 
 import psutil
 
@@ -154,9 +155,11 @@ class _Parked(asyncio.Protocol):
         self.request, self.answered = request, answered
         self.data = b""
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.write(self.request)  # type: ignore[attr-defined]
 
+    @override
     def data_received(self, data: bytes) -> None:
         self.data += data
         head, end, body = self.data.partition(b"\r\n\r\n")

@@ -11,7 +11,7 @@ import tempfile
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import uvloop
 
@@ -29,18 +29,23 @@ class Sink(asyncio.Transport):
         super().__init__()
         self.writes = 0
 
+    @override
     def write(self, data: Any) -> None:
         self.writes += 1
 
+    @override
     def writelines(self, parts: Any) -> None:
         self.writes += 1
 
+    @override
     def is_closing(self) -> bool:
         return False
 
+    @override
     def close(self) -> None:
         pass
 
+    @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return ("127.0.0.1", 1) if name in ("peername", "sockname") else default
 

@@ -30,7 +30,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, override
 from unittest import mock
 
 from benchmarks.support import results, turns
@@ -224,6 +224,7 @@ class WithAuditLog(Lictor):
         if any(row["Error"] or row["LastGap"] or not (row["Enabled"] or row["Unreachable"]) for row in servers):
             raise RuntimeError(f"the audit log is incomplete: {servers}")
 
+    @override
     def put(self, member: int) -> Callable[[int], bytes]:
         self._require_complete()
         return super().put(member)
@@ -249,6 +250,7 @@ if "agent" in sys.orig_argv:
         with mock.patch.dict(os.environ, PYTHONPATH=str(directory.parent)):
             super().__init__(directory, 2500)
 
+    @override
     def put(self, member: int) -> Callable[[int], bytes]:
         host, port = self.address(member)
         with urllib.request.urlopen(f"http://{host}:{port}/v1/history?limit=1", timeout=60) as answer:
@@ -286,9 +288,11 @@ class Guarded(Lictor):
             found: dict[str, str] = json.load(answer)
             return found
 
+    @override
     def put(self, member: int) -> Callable[[int], bytes]:
         return self._shown(super().put(member))
 
+    @override
     def register(self, member: int) -> Callable[[int], bytes]:
         return self._shown(super().register(member))
 

@@ -31,7 +31,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import psutil
 import uvloop
@@ -89,6 +89,7 @@ class Link(ServerLink):
     patience = 4.0
     """Nor is the time that a handshake takes here among hundreds of others."""
 
+    @override
     async def _dial_any(self, timeout_factor: float) -> ClientConnection | None:
         async with self.places:
             return await super()._dial_any(timeout_factor * self.patience)

@@ -12,7 +12,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 from unittest.mock import Mock
 
 from benchmarks.support import results
@@ -48,6 +48,7 @@ class AtHand(SigningBackend):
         super().__init__(TestCa())
         self.passed: asyncio.Queue[bytes] = asyncio.Queue()
 
+    @override
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         return self._passed() if name == FOLLOWED else super().subscribe(name, params)
 

@@ -2,7 +2,7 @@
 
 import statistics
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from benchmarks.pages.chart import BLUE, GRAY, ORANGE, Bar, chart
 from benchmarks.pages.tables import MissingFigure, number, ratio_in
@@ -152,6 +152,7 @@ class Sentence(NamedTuple):
     row: tuple[str, str] = ("", "")
     """What it measures and its rounded value, for the README's table."""
 
+    @override
     def __str__(self) -> str:
         return f"**{self.title}.** {self.text}"
 

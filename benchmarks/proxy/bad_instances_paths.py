@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import aiohttp
 import psutil
@@ -191,6 +191,7 @@ class Envoys(Direct):
     standby: App | None = None
     policy = "ROUND_ROBIN"
 
+    @override
     async def start_caller(self) -> None:
         (self.caller_port,) = free_ports(1)
         config = envoy.outbound(self.lab.ca, self.caller_port, 0, self.lab.setup.protocol)
@@ -202,11 +203,13 @@ class Envoys(Direct):
         )
         await self.lab.envoy(self.caller_port, {**config, "node": {"id": "web", "cluster": "web"}})
 
+    @override
     async def add(self) -> App:
         app = await super().add()
         await self._start_proxy(app)
         return app
 
+    @override
     async def add_standby(self) -> None:
         self.standby = await self._start_app("standby")
         await self._start_proxy(self.standby)
@@ -216,6 +219,7 @@ class Envoys(Direct):
         await self.lab.envoy(app.proxy_port, config)
         self._publish()
 
+    @override
     async def remove(self, app: App) -> None:
         await super().remove(app)
         self._publish()
@@ -252,6 +256,7 @@ class Sidecars(Direct):
     def command(self) -> tuple[str, ...]:
         return ("connect",)
 
+    @override
     async def start_caller(self) -> None:
         self.caller_port, proxy_port = free_ports(2)
         upstream = {"DestinationName": self.service, "LocalBindPort": self.caller_port}
@@ -267,6 +272,7 @@ class Sidecars(Direct):
             flags.append(f"-sidecar-for=idle-{port}")
         return flags
 
+    @override
     async def add_standby(self) -> None:
         app = await self._start_app("standby")
         name = f"{self.service}-standby"
@@ -274,11 +280,13 @@ class Sidecars(Direct):
         failover = {"*": {"Service": name}}
         await self.lab.put("config", {"Kind": "service-resolver", "Name": self.service, "Failover": failover})
 
+    @override
     async def add(self) -> App:
         app = await super().add()
         await self._start({"Name": self.service, "ID": f"api-{app.port}", "Port": app.port}, {"Port": app.proxy_port})
         return app
 
+    @override
     async def remove(self, app: App) -> None:
         await super().remove(app)
         await self.lab.put(f"agent/service/deregister/api-{app.port}")
@@ -293,9 +301,11 @@ class LictorsEnvoy(Sidecars):
 
     service = "api-behind-envoy"
 
+    @override
     def command(self) -> tuple[str, ...]:
         return ("connect", "envoy", "-admin-bind", f"127.0.0.1:{free_ports(1)[0]}")
 
+    @override
     async def _add_neighbors(self) -> list[str]:
         return []
 
@@ -305,6 +315,7 @@ class Gateway(Sidecars):
 
     service = "api-behind-gateway"
 
+    @override
     async def start_caller(self) -> None:
         (self.caller_port,) = free_ports(1)
         protocol = self.lab.setup.protocol

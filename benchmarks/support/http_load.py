@@ -8,7 +8,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import cast
+from typing import cast, override
 
 import httptools
 
@@ -39,6 +39,7 @@ class _Connection(asyncio.Protocol):
         self.body = b""
         self.sent_at = 0.0
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self._next()
@@ -52,6 +53,7 @@ class _Connection(asyncio.Protocol):
         self.sent_at = time.perf_counter()
         self.transport.write(request)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self.parser.feed_data(data)
 
@@ -66,6 +68,7 @@ class _Connection(asyncio.Protocol):
             self.load.result.latencies_s.append(time.perf_counter() - self.sent_at)
         self._next()
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         if error is not None:
             self.load.result.errors.append(repr(error))

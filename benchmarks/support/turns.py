@@ -13,7 +13,7 @@ import random
 import statistics
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from benchmarks.support.cpu_time import cpu_s
 
@@ -66,6 +66,7 @@ class Ratio(NamedTuple):
     def interval(self) -> str:
         return f"({self.lowest:.2f} to {self.highest:.2f})"
 
+    @override
     def __str__(self) -> str:
         return f"{self.value:.2f} {self.interval}" if self.is_clear else f"{NO_DIFFERENCE} {self.interval}"
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import Any, Unpack
+from typing import Any, Unpack, override
 
 from cli.api.connection import (
     AGENT,
@@ -60,6 +60,7 @@ class Api(ApiClient):
         self.prints_json = prints_json
         """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
 
+    @override
     def _settings(self) -> dict[str, Any]:
         return super()._settings() | {"prints_json": self.prints_json}
 
@@ -97,6 +98,7 @@ class Api(ApiClient):
         with closing(IdleConnections(for_writes=True)) as idle:
             yield self.copy_with(idle=idle)
 
+    @override
     def report_filtered(self, response: Response[Any], *, is_empty: bool) -> None:
         """Print a note if ACLs filtered the response.
 

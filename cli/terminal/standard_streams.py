@@ -3,7 +3,7 @@
 import io
 import os
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -14,6 +14,7 @@ class StdoutError(OSError):
 
 
 class _StdoutFile(io.FileIO):
+    @override
     def write(self, data: ReadableBuffer, /) -> int:
         try:
             return super().write(data)

@@ -6,7 +6,7 @@ Source: Consul's reference, "Vault as a service mesh certificate authority".
 import posixpath
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, override
 from urllib.parse import urlsplit
 
 import msgspec
@@ -95,6 +95,7 @@ class VaultSettings(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
     tls_server_name: str = msgspec.field(default="", name="TLSServerName")
     tls_skip_verify: bool = msgspec.field(default=False, name="TLSSkipVerify")
 
+    @override
     def __repr__(self) -> str:
         return f"VaultSettings({self.public()})"
 

@@ -4,7 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Sequence
-from typing import cast
+from typing import cast, override
 
 from aiohttp import web
 
@@ -21,10 +21,12 @@ class HttpSite(web.BaseSite):
         self._sockets = sockets
 
     @property
+    @override
     def name(self) -> str:
         """The listener's name in logs."""
         return "http" if self._ssl_context is None else "https"
 
+    @override
     async def start(self) -> None:
         """Start accepting."""
         await super().start()

@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from logging.handlers import SysLogHandler
 from pathlib import Path
+from typing import override
 
 import msgspec
 
@@ -61,6 +62,7 @@ class RotatedFile(LineFile):
         self._started_at = time.time()
         self._retry_at = 0.0
 
+    @override
     def write(self, lines: memoryview) -> int:
         """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
         self.rotate_if_due()
@@ -183,6 +185,7 @@ class SyslogHandler(LineHandler):
         self._facility = facility
         self._tag = f"{name}[{os.getpid()}]:".encode()
 
+    @override
     def line_of(self, record: logging.LogRecord) -> bytes:
         """See :meth:`LineHandler.line_of`."""
         severity = next((value for level, value in _SEVERITIES if record.levelno >= level), SysLogHandler.LOG_DEBUG)

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import override
 
 from proxy.logs.formats import JsonFormatter, KeyValueFormatter
 from proxy.logs.serving_output import log_handler
@@ -42,6 +43,7 @@ class RecentLogs(logging.Handler):
         super().__init__()
         self._records: deque[logging.LogRecord] = deque(maxlen=RECENT_LINES)
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         attributes = {name: getattr(record, name) for name in ("created", "levelname", "levelno", "name")}
         self._records.append(logging.makeLogRecord({**attributes, "msg": record.getMessage()[:RECENT_CHARS]}))

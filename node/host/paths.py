@@ -9,6 +9,7 @@ import os
 import stat
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import override
 
 from raftstate.user_errors import UserFacingError
 
@@ -18,6 +19,7 @@ _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 class Inaccessible(UserFacingError, PermissionError):
     """A directory may not be entered or listed."""
 
+    @override
     def __str__(self) -> str:
         return f"cannot access {self.filename} ({self.strerror}): run this as its owner, or correct the permissions"
 

@@ -4,6 +4,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import override
 
 import msgspec
 
@@ -155,6 +156,7 @@ class Lictor(StatusSource):
     def __init__(self, api: ApiClient) -> None:
         self.api = api.copy_with(headers={MIRROR_HEADER: "1"})
 
+    @override
     def status(self) -> MigrationStatus:
         status = self.api.migration.status().find()
         if status is None:

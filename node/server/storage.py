@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from typing import override
 
 import msgspec
 
@@ -39,6 +40,7 @@ class ServerStorage(msgspec.Struct, frozen=True, kw_only=True):
     member: NodeConfig
     """This server under its Raft ID: the name in its certificate, which survives a rename."""
 
+    @override
     def __repr__(self) -> str:
         return f"ServerStorage({self.directory})"  # without the key
 

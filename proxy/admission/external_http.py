@@ -1,5 +1,7 @@
 """The HTTP connections from the mesh to one external service, and the router that they share."""
 
+from typing import override
+
 from proxy.admission.http import AppHttp
 from proxy.clusters.external.cluster import ExternalCluster
 from proxy.clusters.external.connector import ExternalConnector
@@ -25,6 +27,7 @@ class ExternalHttp(AppHttp):
         self._router.error = ""
         self._router.protocol = "http2"  # requests keep their version: nothing is translated
 
+    @override
     def configure(self, options: HttpOptions) -> None:
         super().configure(options)
         self.cluster.options = OutboundOptions(options)

@@ -1,5 +1,7 @@
 """Reports each finished request to the access log, the span exporter and taps."""
 
+from typing import override
+
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
@@ -18,6 +20,7 @@ class AccessLogFilter(Filter):
         self._inbound = context.router is None
         self._ingress = context.ingress is not None
 
+    @override
     def on_end(self, exchange: Exchange) -> None:
         trace, head = exchange.trace, exchange.received
         if trace is not None and head.grpc:

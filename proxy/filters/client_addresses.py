@@ -1,7 +1,7 @@
 """Rejects ingress clients by their IP address, according to the lists of the listener and of the route."""
 
 from functools import cache
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -20,6 +20,7 @@ class ClientAddressesFilter(Filter):
         self._listener_lists = context.client_addresses
         self._compiled = cache(AddressLists)
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route_lists = exchange.route.client_addresses if exchange.route is not None else None
         for lists in (self._listener_lists, route_lists):

@@ -3,6 +3,8 @@
 The codecs strip any such header that the caller sends.
 """
 
+from typing import override
+
 from proxy.authz.client_cert import client_cert_header
 from proxy.filters.context import FilterContext
 from proxy.http.client import Client
@@ -35,6 +37,7 @@ class ClientCertFilter(Filter):
     def __init__(self, own_uri: str) -> None:
         self._own_uri = own_uri
 
+    @override
     def on_request(self, exchange: Exchange) -> None:
         exchange.headers = exchange.headers.plus(headers_for(exchange.client, self._own_uri))
 

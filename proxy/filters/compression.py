@@ -5,7 +5,7 @@ Sources: RFC 9110 (Accept-Encoding 12.5.3, Vary 12.5.5, weak validators 8.8.1), 
 
 import re
 import zlib
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.body import BodyTransform
@@ -38,10 +38,12 @@ class GzipBody(BodyTransform):
         super().__init__()
         self._compressor = zlib.compressobj(LEVEL, wbits=16 + zlib.MAX_WBITS)
 
+    @override
     def convert(self, data: bytes, *, more: bool) -> bytes:
         output = self._compressor.compress(data)
         return output if more else output + self._compressor.flush(zlib.Z_SYNC_FLUSH)
 
+    @override
     def finish(self, trailers: list[Field]) -> bytes:
         return self._compressor.flush()
 
@@ -52,6 +54,7 @@ class CompressionFilter(Filter):
     def __init__(self) -> None:
         self._compressing: set[Exchange] = set()
 
+    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         settings = exchange.route.compression if exchange.route is not None else None
         if settings is None or exchange.local_reply is not None or exchange.response_transform is not None:
@@ -77,6 +80,7 @@ class CompressionFilter(Filter):
             response.headers = _with_weak_etag(headers.without(_UNCOMPRESSED_BODY_HEADERS)).plus(_GZIP)
             exchange.response_transform = GzipBody()
 
+    @override
     def on_close(self, exchange: Exchange) -> None:
         self._compressing.discard(exchange)
 

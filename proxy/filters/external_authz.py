@@ -5,6 +5,7 @@ the request.
 """
 
 from collections.abc import Callable
+from typing import override
 
 from proxy.authz import Request
 from proxy.authz.client_cert import client_cert_header, spiffe_uri
@@ -75,6 +76,7 @@ class ExternalAuthzFilter(AuthServiceFilter):
         self._own_uri = own_uri_of(me)
         self._servers = [_Server(settings, router_of) for settings in me.external_authz]
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         self.remove_identity_headers(exchange)
         exchange.keep_trailers = False
@@ -102,6 +104,7 @@ class ExternalAuthzFilter(AuthServiceFilter):
         exchange.set_filter_state(self, approvals)
         return None
 
+    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         approvals = exchange.filter_state(self)
         if isinstance(approvals, list):
@@ -121,6 +124,7 @@ class ExternalAuthzFilter(AuthServiceFilter):
         headers = headers.plus(headers_of([(CLIENT_CERT, certificate)]))
         return Check(exchange, headers, spiffe_uri(client.identity), self._own_uri, self._me)
 
+    @override
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
         """Keep the server's name and errors from the caller, which may relay the response to anyone."""
         if reply.reason is AUTHZ_UNAVAILABLE:

@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Iterable
+from typing import override
 
 from proxy.authz import Request
 from proxy.filters.context import FilterContext
@@ -54,6 +55,7 @@ class FaultFilter(Filter):
                 return item
         return None
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         caller = exchange.client.identity.source
         choice = self.pick(exchange.request(), caller)

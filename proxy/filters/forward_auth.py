@@ -6,7 +6,7 @@ service can redirect to its login page. Anything else, and every failure, reject
 """
 
 import re
-from typing import Final
+from typing import Final, override
 from urllib.parse import quote, unquote_to_bytes
 
 from proxy.filters.context import FilterContext
@@ -53,6 +53,7 @@ class AuthServiceFilter(Filter):
         """Remove the identity headers that the client has sent."""
         exchange.headers = exchange.headers.without(self._identity_headers)
 
+    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not self._identity_headers.includes(name)
 
@@ -78,6 +79,7 @@ class ForwardAuthFilter(AuthServiceFilter):
         super().__init__(identity_headers)
         self._subrequests = subrequests
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         self.remove_identity_headers(exchange)
         settings = exchange.route.forward_auth if exchange.route is not None else None
@@ -95,6 +97,7 @@ class ForwardAuthFilter(AuthServiceFilter):
         if headers.fields():
             exchange.set_filter_state(self, headers)
 
+    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         headers = exchange.filter_state(self)
         if isinstance(headers, Headers):

@@ -7,7 +7,7 @@ in base64. Source: the gRPC-Web protocol (``doc/PROTOCOL-WEB.md`` in gRPC's repo
 import binascii
 import re
 from base64 import b64decode, b64encode
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.body import BodyTransform
@@ -39,6 +39,7 @@ class Base64Request(BodyTransform):
         super().__init__()
         self._rest = b""
 
+    @override
     def convert(self, data: bytes, *, more: bool) -> bytes:
         text = self._rest + data.translate(None, b"\r\n")
         complete_bytes = len(text) - len(text) % 4
@@ -48,6 +49,7 @@ class Base64Request(BodyTransform):
         except binascii.Error:
             raise BadRequest(400, "the body of the gRPC-Web request is not valid base64") from None
 
+    @override
     def finish(self, trailers: list[Field]) -> bytes:
         if self._rest:
             raise BadRequest(400, "the base64 body of the gRPC-Web request is truncated")
@@ -60,9 +62,11 @@ class BinaryResponse(BodyTransform):
     def __init__(self) -> None:
         super().__init__(keeps_trailers=False)
 
+    @override
     def convert(self, data: bytes, *, more: bool) -> bytes:
         return data
 
+    @override
     def finish(self, trailers: list[Field]) -> bytes:
         block = b"".join([b"%b:%b\r\n" % (name, value) for name, value in trailers])
         return _TRAILERS_FLAG + len(block).to_bytes(4, "big") + block if block else b""
@@ -78,6 +82,7 @@ class TextResponse(BinaryResponse):
         self._remaining = 0
         """Bytes of the current frame that are not encoded yet."""
 
+    @override
     def convert(self, data: bytes, *, more: bool) -> bytes:
         data, at, output = self._rest + data, 0, []
         while self._remaining or len(data) - at >= _PREFIX_BYTES:
@@ -92,6 +97,7 @@ class TextResponse(BinaryResponse):
         self._rest = data[at:]
         return b"".join(output)
 
+    @override
     def finish(self, trailers: list[Field]) -> bytes:
         return b64encode(self._rest + super().finish(trailers))
 
@@ -99,6 +105,7 @@ class TextResponse(BinaryResponse):
 class GrpcWebFilter(Filter):
     """Translates the gRPC-Web requests of a route, and leaves its other requests alone."""
 
+    @override
     def on_request(self, exchange: Exchange) -> None:
         if exchange.route is None or not exchange.route.grpc_web or exchange.method != b"POST":
             return
@@ -114,6 +121,7 @@ class GrpcWebFilter(Filter):
         is_text = match[1] is not None or _TEXT in (headers.first(b"accept") or b"")
         exchange.set_filter_state(self, _TEXT if is_text else _BINARY)
 
+    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         media_type = exchange.filter_state(self)
         content_type = response.headers.first(b"content-type") or b""
@@ -130,9 +138,11 @@ class GrpcWebFilter(Filter):
 class _Unchanged(BodyTransform):
     """Passes a binary request body through. Only ``Content-Length`` is removed, because gRPC does not use it."""
 
+    @override
     def convert(self, data: bytes, *, more: bool) -> bytes:
         return data
 
+    @override
     def finish(self, trailers: list[Field]) -> bytes:
         return b""
 

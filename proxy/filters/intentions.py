@@ -5,6 +5,7 @@ If the permissions match on paths, and do not allow every interpretation of one,
 """
 
 from functools import partial
+from typing import override
 
 from proxy.authz import Decision, Request
 from proxy.filters.client_cert import headers_for, own_uri_of
@@ -28,6 +29,7 @@ class IntentionsFilter(Filter):
         self._service = service
         self._authorizer = authorizer
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         request = exchange.request()
         request.normalization = self._normalization
@@ -49,9 +51,11 @@ class IntentionsFilter(Filter):
         exchange.verified_request = request
         return None
 
+    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not OVERRIDE_NAMES.includes(name)
 
+    @override
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now need the normalized target, the app must have received that."""
         request, sent_target = exchange.verified_request, exchange.authorized_target

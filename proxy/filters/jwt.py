@@ -4,6 +4,7 @@ JWTs that intentions require are verified during authorization (:mod:`proxy.filt
 """
 
 from functools import partial
+from typing import override
 
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.filters.context import FilterContext
@@ -21,6 +22,7 @@ class JwtFilter(Filter):
         self._router = context.router
         self._on_rejected = context.on_rejected
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         route = exchange.route
         if route is None:

@@ -4,7 +4,7 @@ A TLS connection belongs to the listener that its SNI selected, and has passed o
 Clients retry a 421 on a new connection (RFC 9110, section 15.5.20).
 """
 
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -24,6 +24,7 @@ class MisdirectedFilter(Filter):
         self._own = own
         self._hostnames = hostnames
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         hostname = self._hostnames.match_authority(exchange.received.authority)
         return None if hostname is None or hostname == self._own else _MISDIRECTED

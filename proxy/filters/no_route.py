@@ -1,7 +1,7 @@
 """Replies with a 404 to ingress requests that match no route with a destination."""
 
 import time
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -18,6 +18,7 @@ class NoRouteFilter(Filter):
     def __init__(self, history: RouteHistory | None) -> None:
         self._history = history
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         if exchange.route is None or exchange.route.service:
             return None

@@ -1,5 +1,7 @@
 """Redirects ingress clients, as the route specifies."""
 
+from typing import override
+
 from proxy.filters.context import FilterContext
 from proxy.filters.forwarded_headers import public_host
 from proxy.http.errors import BadRequest
@@ -35,6 +37,7 @@ def _port_suffix(scheme: str, port: str) -> str:
 class RedirectFilter(Filter):
     """Replies with the route's redirect."""
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route = exchange.route
         if route is None or route.redirect is None:

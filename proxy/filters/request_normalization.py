@@ -4,7 +4,7 @@ Source: the options of the same names in Envoy's HTTP connection manager, which 
 """
 
 import re
-from typing import Final
+from typing import Final, override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -41,6 +41,7 @@ class RequestNormalizationFilter(Filter):
         self._escaped_slashes = "" if settings.escaped_slashes == KEEP_UNCHANGED else settings.escaped_slashes
         self._underscores = settings.underscores
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         if self._underscores and any(b"_" in name for name, _ in exchange.headers.fields()):
             if self._underscores != DROP_HEADER:
@@ -64,6 +65,7 @@ class RequestNormalizationFilter(Filter):
             exchange.target = path + mark + query
         return None
 
+    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not self._underscores or b"_" not in name
 

@@ -5,7 +5,7 @@ same rule and stays inside that rule's prefix. Any other path is normalized, or 
 normalized form.
 """
 
-from typing import Final
+from typing import Final, override
 
 from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path, plain_path_length
 from proxy.filters.context import FilterContext
@@ -47,6 +47,7 @@ class RouteFilter(Filter):
         self._limiter = limiter
         self._normalizes = normalizes
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
         if routing is None:

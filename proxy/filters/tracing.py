@@ -1,5 +1,7 @@
 """Distributed tracing: starts a span for the request, and forwards the request as that span's child."""
 
+from typing import override
+
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
@@ -13,6 +15,7 @@ class TracingFilter(Filter):
         self._tracer = tracer
         self._inbound = inbound
 
+    @override
     def on_request(self, exchange: Exchange) -> None:
         trace = exchange.trace = self._tracer.begin(exchange.headers)
         if trace is not None:

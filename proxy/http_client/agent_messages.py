@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from typing import override
 
 import httptools
 
@@ -18,12 +19,15 @@ class Headers(Mapping[str, str]):
         for name, value in fields:
             self._values.setdefault(name.lower(), []).append(value)
 
+    @override
     def __getitem__(self, name: str) -> str:
         return self._values[name.lower()][0]
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._values)
 
+    @override
     def __len__(self) -> int:
         return len(self._values)
 

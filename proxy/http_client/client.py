@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Self
+from typing import Self, override
 
 import msgspec
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -46,6 +46,7 @@ class Resolver(aiohttp.abc.AbstractResolver):
     def __init__(self, *, is_server: bool = False) -> None:
         self._is_server = is_server
 
+    @override
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[aiohttp.abc.ResolveResult]:
@@ -62,6 +63,7 @@ class Resolver(aiohttp.abc.AbstractResolver):
             for address in addresses
         ]
 
+    @override
     async def close(self) -> None:
         pass
 

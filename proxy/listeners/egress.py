@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any
+from typing import Any, override
 
 from proxy.config.configuration import Configuration
 from proxy.config.destinations import RESTRICTED
@@ -263,6 +263,7 @@ class Egress:
 class _HostPreread(Preread):
     """Finds the SNI or the Host header."""
 
+    @override
     def _read(self) -> bool:
         host = requested_host(self._peek(HELLO_PEEK_BYTES))
         self.accepted.server_name = host or ""

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from time import monotonic
-from typing import Any
+from typing import Any, override
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
@@ -46,6 +46,7 @@ class HttpAppConnection(SocketChannel):
         self._stats = telemetry.stats
         self._codec: DownstreamConnection | None = None
 
+    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._stats.total += 1
@@ -65,6 +66,7 @@ class HttpAppConnection(SocketChannel):
     def _serve(self, http2: bool) -> None:
         self._codec = self._serve_http(self, http2)
 
+    @override
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import deque
 from dataclasses import replace
+from typing import override
 
 import msgspec
 
@@ -85,6 +86,7 @@ class IngressUpstream(Upstream):
         self._tcp.logs_clients = True
         self.virtual_host = VirtualHost(self.router, self._manager, self._client)
 
+    @override
     def update(self, spec: SidecarUpstream | None) -> None:
         listener = spec.listener if spec is not None else None
         if (
@@ -123,6 +125,7 @@ class IngressUpstream(Upstream):
                 if isinstance(connection, TcpCall):
                     connection.terminate("the listener's protocol has changed")
 
+    @override
     def tick(self, now: float) -> None:
         super().tick(now)
         self._history.resume_sampling()
@@ -132,6 +135,7 @@ class IngressUpstream(Upstream):
     def _current_match(self, request: DecodedRequest) -> IndexedMatch | None:
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
 
+    @override
     def _record_success(self, service: str, request: RequestHead, started: float) -> bool:
         if self._changes.wants_sample:
             self._changes.record_request(request, started)
@@ -139,6 +143,7 @@ class IngressUpstream(Upstream):
         wants_more = request.method == b"OPTIONS" or self._history.record_success(service, request, started)
         return super()._record_success(service, request, started) or wants_more
 
+    @override
     def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, tuple[str, ...]]:
         if entry := self._history.changed_entry_for(service, request, time.monotonic()):
             return APP_CLIENT_ERROR, entry
@@ -216,10 +221,12 @@ class IngressUpstream(Upstream):
             self._new_connections.append(connection)
         return connection
 
+    @override
     def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
         connection = IngressHttp2Connection if http2 else IngressHttp1Connection
         return connection(self.virtual_host, channel)
 
+    @override
     def _http_options(self, options: HttpOptions) -> HttpOptions:
         return replace(
             options,
@@ -232,6 +239,7 @@ class IngressUpstream(Upstream):
             idle_frames_max=1000,
         )
 
+    @override
     def _filters(self) -> FilterContext:
         config = self._config
         return msgspec.structs.replace(
@@ -250,6 +258,7 @@ class IngressUpstream(Upstream):
     def _rejected(self, exchange: Exchange, reply: LocalReply) -> None:
         self.router.telemetry.rejected_by_policy(exchange.route.service if exchange.route else "", reply)
 
+    @override
     def _accepts_http2(self) -> bool:
         return True
 

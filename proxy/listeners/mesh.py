@@ -12,7 +12,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 from proxy.admission.call import Call
 from proxy.admission.calls import InboundCalls
@@ -51,6 +51,7 @@ class InboundPeerChannel(PeerChannel):
         self.listener = listener
         self.call: Call | None = None
 
+    @override
     def on_closed(self) -> None:
         self.listener.callers.pop(self, None)
         if self.call is not None:

@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Mapping
+from typing import override
 
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
@@ -18,6 +19,7 @@ class NamespaceSockets(SocketStore):
         self._addresses: set[tuple[str, int]] = set()
         link.on_change(self._addresses.clear)
 
+    @override
     def bind(
         self, kind: str, name: str, host: str, port: int, first_free_from: int = 0, *, shared: bool = False
     ) -> socket.socket:
@@ -32,6 +34,7 @@ class NamespaceSockets(SocketStore):
         self._addresses.add(sock.getsockname()[:2])
         return sock
 
+    @override
     def keep(self, kind: str, sockets: Mapping[str, socket.socket]) -> None:
         """Have the keeper close the sockets that are no longer among these."""
         for address in self._addresses - {sock.getsockname()[:2] for sock in sockets.values()}:

@@ -4,7 +4,7 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import Any
+from typing import Any, override
 
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
@@ -107,10 +107,12 @@ class _Side(TransportProtocol):
         self.received_eof = False
         self._relay, self._is_client, self._has_data = relay, is_client, False
 
+    @override
     def connection_made(self, transport: Any) -> None:
         if not self._is_client:
             self._relay.on_connected()
 
+    @override
     def data_received(self, data: bytes) -> None:
         if not self._has_data:
             self._has_data = True
@@ -118,6 +120,7 @@ class _Side(TransportProtocol):
         if self.other is not None:
             self.other.transport.write(data)
 
+    @override
     def eof_received(self) -> bool:
         self.received_eof = True
         if self.other is None:
@@ -125,18 +128,22 @@ class _Side(TransportProtocol):
         self.other.transport.write_eof()
         return not self.other.received_eof
 
+    @override
     def pause_writing(self) -> None:
         if self.other is not None:
             self.other.transport.pause_reading()
 
+    @override
     def resume_writing(self) -> None:
         if self.other is not None:
             self.other.transport.resume_reading()
 
+    @override
     def connect_failed(self, error: OSError) -> None:
         self._relay.on_connected(os.strerror(error.errno) if error.errno else str(error) or "timed out")
         self._end(graceful=False, failed=True)
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._end(graceful=self.received_eof and (exc is None or isinstance(exc, BrokenPipeError)), failed=False)
 

@@ -11,7 +11,7 @@ import socket
 import time
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
@@ -100,6 +100,7 @@ class _Connection(SocketChannel):
         self.is_relayed = False
         """Whether its bytes reach the app without being parsed."""
 
+    @override
     def on_closed(self) -> None:
         self.listener.forget(self)
 

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import override
 
 from raftstate.model.proxy.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
 
@@ -32,6 +33,7 @@ class LogBacklog(logging.Handler):
         """Run ``callback`` in the current event loop whenever the backlog stops being empty."""
         self._notify = partial(asyncio.get_running_loop().call_soon_threadsafe, callback)
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         """Add a line. For an exception, only its type is included."""
         try:

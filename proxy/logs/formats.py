@@ -4,6 +4,7 @@ import json
 import logging
 import traceback
 from collections.abc import Callable
+from typing import override
 
 from proxy.logs.console import format_notes, note_format
 from proxy.logs.serving_output import log_handler
@@ -41,6 +42,7 @@ class _Labeled(logging.Formatter):
 class KeyValueFormatter(_Labeled):
     """``time=… level=… from=… msg=…``, and ``trace=…`` with the traceback of an exception."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVELS.get(record.levelname, record.levelname.lower())
         message = quoted(self.label() + record.getMessage())
@@ -53,6 +55,7 @@ class KeyValueFormatter(_Labeled):
 class JsonFormatter(_Labeled):
     """One JSON object per line, with the fields of Consul's log."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         fields = {
             "@level": _LEVELS.get(record.levelname, record.levelname.lower()),

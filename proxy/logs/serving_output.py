@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TextIO
+from typing import TextIO, override
 
 from proxy.logs import journal
 from proxy.logs.line_writer import Descriptor, LineWriter
@@ -29,22 +29,27 @@ class LineStream(io.TextIOBase):
         """An incomplete line."""
 
     @property
+    @override
     def encoding(self) -> str:  # type: ignore[override]
         """The encoding of the stream that this one replaces."""
         return self._replaced_stream.encoding or "utf-8"
 
+    @override
     def fileno(self) -> int:
         """Return the descriptor, which child processes inherit."""
         return self._replaced_stream.fileno()
 
+    @override
     def isatty(self) -> bool:
         """Whether the stream is a terminal."""
         return self._replaced_stream.isatty()
 
+    @override
     def writable(self) -> bool:
         """Return True."""
         return True
 
+    @override
     def write(self, text: str) -> int:
         """Queue the complete lines of a text."""
         lines, end, rest = (self._partial_line + text).rpartition("\n")
@@ -53,6 +58,7 @@ class LineStream(io.TextIOBase):
             self._put(lines + end)
         return len(text)
 
+    @override
     def flush(self) -> None:
         """Queue an incomplete line, such as a prompt or a progress bar."""
         partial_line, self._partial_line = self._partial_line, ""
@@ -71,6 +77,7 @@ class LineHandler(logging.Handler):
         self.writer = writer
         writer.notice = self._notice
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         """Queue a line."""
         try:
@@ -91,6 +98,7 @@ class LineHandler(logging.Handler):
 class JournalHandler(LineHandler):
     """Gives each line its level as its priority in the journal."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         """Format a record."""
         return journal.with_priority(super().format(record), _PRIORITIES.get(record.levelno, journal.DEBUG))

@@ -5,6 +5,7 @@ A sidecar's tasks, timers and poller all inherit the context of the task that st
 
 import logging
 from contextvars import ContextVar
+from typing import override
 
 from proxy.logs.backlog import LogBacklog, printed
 from proxy.logs.formats import proxy_handler
@@ -25,6 +26,7 @@ def label() -> str:
 
 
 class _CurrentBacklog(logging.Handler):
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         if (backlog := _backlog.get()) is not None:
             backlog.handle(record)

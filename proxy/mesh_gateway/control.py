@@ -8,7 +8,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate
@@ -87,9 +87,11 @@ class ControlConnection(TransportProtocol):
         if transport is not None:
             transport.abort()
 
+    @override
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._heard_at = time.monotonic()
         received, at = self._buffer + data, 0
@@ -98,9 +100,11 @@ class ControlConnection(TransportProtocol):
             at += TICKET_BYTES
         self._buffer = received[at:]
 
+    @override
     def pause_writing(self) -> None:
         self.close()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self.close()
 

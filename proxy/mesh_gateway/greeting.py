@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from typing import Final
+from typing import Final, override
 
 from proxy.listeners.preread import HELLO_PEEK_BYTES, AcceptedSocket, Preread
 from proxy.net.hello import server_name
@@ -22,6 +22,7 @@ class Greeting(Preread):
     hello_id = b""
     """Identifies the ClientHello, so that a gateway recognizes one that comes back to it."""
 
+    @override
     def _read(self) -> bool:
         data = self._peek(HELLO_PEEK_BYTES)
         if TICKET_PREFIX.startswith(data[: len(TICKET_PREFIX)]):

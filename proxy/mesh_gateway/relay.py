@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable
-from typing import Final
+from typing import Final, override
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.net.channel import join
@@ -22,11 +22,13 @@ class Leg(SocketChannel):
         self._relay: Relay | None = relay
         self._is_next_hop = is_next_hop
 
+    @override
     def eof_received(self) -> bool:
         if self._is_next_hop and self._relay is not None:
             self._relay.close_when_silent(-1)
         return super().eof_received()
 
+    @override
     def on_closed(self) -> None:
         relay, self._relay = self._relay, None
         if relay is not None:

@@ -5,7 +5,7 @@ the categories of local replies below.
 """
 
 import json
-from typing import Final
+from typing import Final, override
 from urllib.parse import quote
 
 from proxy.message.headers import NO_HEADERS, HeaderNames, Headers, headers_of
@@ -34,6 +34,7 @@ class Reason:
         self.public = public
         """Whether the message may be shown to ingress clients: it names nothing inside the mesh."""
 
+    @override
     def __repr__(self) -> str:
         return self.code
 
@@ -120,6 +121,7 @@ class LocalReply:
         self.refusal_kind = ""
         """The value of a `raftstate.model.proxy.traffic.RefusalKind`, if one applies."""
 
+    @override
     def __repr__(self) -> str:
         return f"LocalReply({self.status}, {self.reason.code}, {self.message!r})"
 

@@ -5,7 +5,7 @@ import logging
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from proxy.logs.limited_log import BurstLog
 from proxy.net.descriptors import EXHAUSTION
@@ -83,6 +83,7 @@ class Acceptor(Handler):
         self._closed = True
         self._sock.close()
 
+    @override
     def on_ready(self, events: int) -> None:
         for _ in range(ACCEPTS_PER_TURN):
             if not self._accepting:
@@ -101,5 +102,6 @@ class Acceptor(Handler):
             except OSError as error:
                 self._log.warning(f"a connection from {address[0]} was lost immediately: {error.strerror}")
 
+    @override
     def on_failure(self, error: Exception) -> None:
         """Ignore the failure of one connection; the others continue."""

@@ -8,7 +8,7 @@ the other, with backpressure, half-close and abort propagated. Sockets and mux s
 
 import asyncio
 from collections import deque
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 from proxy.errors import StreamClosed
 
@@ -77,6 +77,7 @@ class Discard(_NoPeer):
     def __init__(self) -> None:
         self.size = 0
 
+    @override
     def write(self, data: Data) -> None:
         self.size += len(data)
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, TypeVarTuple
+from typing import Any, TypeVarTuple, override
 
 from proxy.net.poller import WaitState
 
@@ -33,6 +33,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
         self.selector = Selector(self.wait_state)
         super().__init__(self.selector)
 
+    @override
     def call_soon(
         self, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.Handle:
@@ -40,6 +41,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
         self.wait_state.has_callbacks = True
         return super().call_soon(callback, *args, context=context)
 
+    @override
     def call_at(
         self, when: float, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.TimerHandle:
@@ -50,6 +52,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
             wait_state.next_timer_at = when
         return handle
 
+    @override
     def stop(self) -> None:
         """As in the base class. If called during the poller's wait, it also ends that wait."""
         self.wait_state.has_callbacks = True
@@ -64,6 +67,7 @@ class Selector(selectors.BaseSelector):
         self.keys: dict[int, selectors.SelectorKey] = {}
         """What is registered, by descriptor."""
 
+    @override
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         fd = _descriptor(fileobj)
         if fd in self.keys:
@@ -72,12 +76,14 @@ class Selector(selectors.BaseSelector):
         key = self.keys[fd] = selectors.SelectorKey(fileobj, fd, events, data)
         return key
 
+    @override
     def unregister(self, fileobj: Any) -> selectors.SelectorKey:
         key = self.keys.pop(self.get_key(fileobj).fd)
         with suppress(OSError):  # closed, so the kernel has forgotten it
             self._wait_state.epoll.unregister(key.fd)
         return key
 
+    @override
     def modify(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         key = self.get_key(fileobj)
         if events != key.events:
@@ -85,6 +91,7 @@ class Selector(selectors.BaseSelector):
         key = self.keys[key.fd] = key._replace(events=events, data=data)
         return key
 
+    @override
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready = []
         for fd, bits in self._wait_state.wait(timeout):
@@ -98,6 +105,7 @@ class Selector(selectors.BaseSelector):
                 ready.append((key, events & key.events))
         return ready
 
+    @override
     def get_key(self, fileobj: Any) -> selectors.SelectorKey:
         fd = _descriptor(fileobj)
         if fd < 0:  # already closed: look it up by identity
@@ -107,9 +115,11 @@ class Selector(selectors.BaseSelector):
             raise KeyError(f"{fileobj!r} is not registered")
         return key
 
+    @override
     def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
         return _KeyMap(self)
 
+    @override
     def close(self) -> None:
         self.keys.clear()
         self._wait_state.close()
@@ -121,12 +131,15 @@ class _KeyMap(Mapping[Any, selectors.SelectorKey]):
     def __init__(self, selector: Selector) -> None:
         self._selector = selector
 
+    @override
     def __getitem__(self, fileobj: Any) -> selectors.SelectorKey:
         return self._selector.get_key(fileobj)
 
+    @override
     def __len__(self) -> int:
         return len(self._selector.keys)
 
+    @override
     def __iter__(self) -> Iterator[int]:
         return iter(self._selector.keys)
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import islice
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, override
 
 from proxy.net.closing import STALL_S
 from proxy.net.happy_eyeballs import KEEPALIVE as KEEPALIVE
@@ -243,6 +243,7 @@ class TcpTransport(Handler):
 
     # Handler: called by the poller
 
+    @override
     def on_ready(self, events: int) -> None:
         state = self._state
         # On an outgoing connection, every event also has the writable bit set.
@@ -301,12 +302,15 @@ class TcpTransport(Handler):
             if self._state == _OPEN and events & ~_OUT:
                 self._readable(events)
 
+    @override
     def on_failure(self, error: Exception) -> None:
         self.end(error)
 
+    @override
     def finish(self) -> None:
         self.abort()
 
+    @override
     def check_peer(self, silence_ms: int = PEER_CHECK_MS) -> None:
         if self._state != _OPEN and self._state != _CLOSING:
             return

@@ -5,6 +5,7 @@ client -> port (PROXY protocol, SNI) -> listener (connection limits, TLS) -> ups
 
 import time
 from collections.abc import Iterator
+from typing import override
 
 from proxy.config import configuration as sections
 from proxy.config.listeners import ipv6_socket_name
@@ -33,6 +34,7 @@ class IngressGatewayRole(Role):
         context.metrics.gauges["lictor_public_certificate_expiry_seconds"] = self._certificate_expiries
         context.metrics.gauges["lictor_public_certificate_lifetime_seconds"] = self._certificate_lifetimes
 
+    @override
     def apply(self, changed: set[str]) -> None:
         if sections.UPSTREAMS in changed:
             self._update_listeners()
@@ -101,6 +103,7 @@ class IngressGatewayRole(Role):
         at_ports = any(port.has_handshakes for port in self._ports.values())
         return at_ports or any(listener.has_handshakes for listener in self._all())
 
+    @override
     def tick(self, now: float, *, sweep: bool) -> None:
         self._context.options.ticket_secret.advance(time.time())
         for port in self._ports.values():
@@ -113,6 +116,7 @@ class IngressGatewayRole(Role):
         if sweep:
             self._removed = [listener for listener in self._removed if listener.busy]
 
+    @override
     def report(self) -> ProxyReport:
         errors = filter(None, (listener.certificate_error for listener in self.listeners.values()))
         certificate_sets = filter(None, (listener.certificates for listener in self.listeners.values()))
@@ -131,6 +135,7 @@ class IngressGatewayRole(Role):
             elif router.routing is not None:
                 yield from (counters.counts(name, route) for route, counters in router.routing.counters.items())
 
+    @override
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self._context.upstreams.ingress_mirrors.counts()
 
@@ -146,6 +151,7 @@ class IngressGatewayRole(Role):
                 for host, lifetime_s in listener.certificates.lifetimes:
                     yield (("listener", name), ("host", host)), lifetime_s
 
+    @override
     async def close(self) -> None:
         for port in self._ports.values():
             port.close()

@@ -5,6 +5,7 @@ Inbound:  remote sidecar or gateway -> gateway -> the destination's sidecar
 """
 
 from collections import Counter
+from typing import override
 
 from proxy.config import configuration as sections
 from proxy.listeners.port import Port
@@ -55,6 +56,7 @@ class MeshGatewayRole(Role):
         """The number of relayed connections. Each may carry many calls."""
         return self._listener.connection_count
 
+    @override
     def apply(self, changed: set[str]) -> None:
         config = self._context.config
         if not (self._ports and config.ready and config.mesh_gateway.is_known) or self._draining:
@@ -65,9 +67,11 @@ class MeshGatewayRole(Role):
             close_untrusted(self._server.connections | self._clients.connections, config)
         self._clients.update(serving=config.registered)
 
+    @override
     def tick(self, now: float, *, sweep: bool) -> None:
         pass
 
+    @override
     def report(self) -> ProxyReport:
         if not self._ports:
             return ProxyReport()
@@ -93,9 +97,11 @@ class MeshGatewayRole(Role):
         connections = self._listener.active()[(("direction", "outbound"), ("destination", name))]
         return ClusterRelay(name, len(gateways), healthy, not cluster.dialable, controls, connections, problem)
 
+    @override
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return ()
 
+    @override
     def drain(self) -> None:
         self._draining = True
         for port in self._ports:
@@ -103,6 +109,7 @@ class MeshGatewayRole(Role):
         self._server.close()
         self._clients.update(serving=False)
 
+    @override
     async def close(self) -> None:
         self.drain()
         self._listener.close()

@@ -6,6 +6,7 @@ Inbound:  mesh listener -> admission (intentions, filters) -> app
 
 import time
 from collections.abc import Iterable
+from typing import override
 
 from proxy.admission.calls import InboundCalls
 from proxy.admission.in_flight import report_calls
@@ -56,6 +57,7 @@ class SidecarRole(Role):
             listener = self._listeners[name] = LocalListener(context.upstreams.get(name), context.poller)
             port.assign(listener.accept)
 
+    @override
     def apply(self, changed: set[str]) -> None:
         self.inbound.apply(changed)
         self._ports.apply(changed)
@@ -73,6 +75,7 @@ class SidecarRole(Role):
         if changed & {sections.SELF, sections.JWT, sections.REGISTERED, sections.TRANSPARENT}:
             self.plaintext.update()
 
+    @override
     def tick(self, now: float, *, sweep: bool) -> None:
         self._record_traffic()
         self.plaintext.retry()
@@ -89,6 +92,7 @@ class SidecarRole(Role):
             if listener.is_used:
                 self._history.record_client(port)
 
+    @override
     def report(self) -> ProxyReport:
         service = self.inbound.service
         return ProxyReport(
@@ -104,17 +108,21 @@ class SidecarRole(Role):
             ),
         )
 
+    @override
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self.inbound.service.mirrored()
 
+    @override
     def inbound_handlers(self) -> Iterable[InboundCalls]:
         return self.inbound, *self._ports.handlers()
 
+    @override
     def drain(self) -> None:
         self._draining = True
         self._exposed.drain()
         self.plaintext.drain()
 
+    @override
     async def close(self) -> None:
         self._draining = True
         await self._exposed.close()

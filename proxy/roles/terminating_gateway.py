@@ -8,6 +8,7 @@ import ipaddress
 from collections.abc import Iterable, Iterator
 from functools import partial
 from operator import attrgetter
+from typing import override
 
 import msgspec
 
@@ -93,6 +94,7 @@ class TerminatingGatewayRole(Role):
         self._mesh_addresses: frozenset[Ip] = frozenset()
         self._network = EgressNetwork(context.tasks, lambda: self._mesh_addresses, context.options.forward_proxy)
 
+    @override
     def apply(self, changed: set[str]) -> None:
         gateway = self._context.config
         if gateway.hosts is not self._hosts:
@@ -197,6 +199,7 @@ class TerminatingGatewayRole(Role):
             port.calls.apply(port.config.set_registered(False))
             self._removed.append(port)
 
+    @override
     def tick(self, now: float, *, sweep: bool) -> None:
         self._network.tick(now)
         # Only services that were called or use TLS have DNS records to refresh, files to reload or a probe to run.
@@ -218,6 +221,7 @@ class TerminatingGatewayRole(Role):
     def _other_ports(self) -> list[_ExternalService]:
         return [port for service in self._services_with("other_ports") for port in service.other_ports.values()]
 
+    @override
     def inbound_handlers(self) -> Iterable[InboundCalls]:
         return list(map(attrgetter("calls"), (*self._services.values(), *self._other_ports(), *self._removed)))
 
@@ -225,6 +229,7 @@ class TerminatingGatewayRole(Role):
         """Yield the rate limiter of each service that has one."""
         return iter(self._limiters.values())
 
+    @override
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return merged_mirror_counts(
             counts for service in self._mirroring.values() for counts in service.calls.service.mirrored()
@@ -238,6 +243,7 @@ class TerminatingGatewayRole(Role):
             external=tuple(self._states.values()),
         )
 
+    @override
     def report(self) -> ProxyReport:
         traffic = tuple(
             msgspec.structs.replace(counts, destination=service.spec.name)

@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Sequence
 from functools import partial
+from typing import override
 
 from proxy.config import configuration as sections
 from proxy.listeners.handshakes import Handshakes
@@ -82,6 +83,7 @@ class TransparentRole(Role):
         self._stopped = True
         self.listen((), self.listener.egress.host_ports)
 
+    @override
     def apply(self, changed: set[str]) -> None:
         if sections.UPSTREAMS in changed:
             self.listener.resume()
@@ -89,6 +91,7 @@ class TransparentRole(Role):
             self.listener.egress.enforce()
             self.listener.drain_former_routes()
 
+    @override
     def tick(self, now: float, *, sweep: bool) -> None:
         self.listener.tick(now, sweep=sweep)
         self._check_rules(now)
@@ -104,6 +107,7 @@ class TransparentRole(Role):
             self._probe_at = now + PROBE_INTERVAL_S / 2
             self._probe = context.tasks.spawn(self._redirection.run(me.bind_port, port, me.local_ports))
 
+    @override
     def report(self) -> ProxyReport:
         egress = self.listener.egress
         observations = ProxyObservations(
@@ -113,9 +117,11 @@ class TransparentRole(Role):
         )
         return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)
 
+    @override
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return ()
 
+    @override
     async def close(self) -> None:
         self.stop_listening()
         self.listener.close()

@@ -1,6 +1,6 @@
 """A client outside the mesh, connected to an ingress gateway."""
 
-from typing import Any
+from typing import Any, override
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.http.client import Client
@@ -30,6 +30,7 @@ class IngressClient(Client):
         """With ``host``, the result that the filter has cached for that key."""
 
     @property
+    @override
     def name(self) -> str:
         """The client's name in log lines."""
         return f"the client {self.address}"

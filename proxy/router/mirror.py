@@ -7,7 +7,7 @@ to it. It uses the target's HTTP version.
 import asyncio
 from collections.abc import Callable, Iterable
 from time import monotonic
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
@@ -160,10 +160,12 @@ class _MirrorClient:
 class _Http1Client(_MirrorClient):
     """Reads the status of the response, which ends with the connection."""
 
+    @override
     def send(self, head: RequestView, body: bytes) -> None:
         start = head.method + b" " + head.target + b" HTTP/1.1"
         self.peer.write(start + head.headers.block() + b"\r\nconnection: close\r\n\r\n" + body)
 
+    @override
     def write(self, data: Data) -> None:
         text = bytes(data[:4096])
         while not self._status and text[:9] == b"HTTP/1.1 ":
@@ -184,14 +186,17 @@ class _Http2Client(_MirrorClient):
         self._stream_id = 0
         self._body = b""
 
+    @override
     def send(self, head: RequestView, body: bytes) -> None:
         self._stream_id, self._body = self._core.open(), body
         self._core.send_fields(self._stream_id, request_fields(head, b"http"), end=not body)
         self._flush()
 
+    @override
     def write(self, data: Data) -> None:
         asyncio.get_running_loop().call_soon(self._receive, bytes(data))
 
+    @override
     def write_eof(self) -> None:
         asyncio.get_running_loop().call_soon(self._abandon)
 

@@ -5,7 +5,7 @@ connection pools and intentions all apply to it.
 """
 
 import asyncio
-from typing import Final
+from typing import Final, override
 
 from httptools import HttpParserError, HttpResponseParser
 
@@ -115,6 +115,7 @@ class RouteToService(Filter):
     def __init__(self, router: Router) -> None:
         self._router = router
 
+    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
         exchange.route = routing.to_service(_subrequest_of(exchange).service, exchange) if routing else None
@@ -126,6 +127,7 @@ class RouteToService(Filter):
 class KeepClientCert(Filter):
     """Restores a subrequest's ``X-Forwarded-Client-Cert``, which the codec removes from every request."""
 
+    @override
     def on_request(self, exchange: Exchange) -> None:
         if value := _subrequest_of(exchange).head.headers.first(CLIENT_CERT):
             exchange.headers = exchange.headers.plus(headers_of([(CLIENT_CERT, value)]))
@@ -134,6 +136,7 @@ class KeepClientCert(Filter):
 class _ReportFailure(Filter):
     """Turns a local reply into the subrequest's failure."""
 
+    @override
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
         _subrequest_of(exchange).finish(reply.message)
         return reply

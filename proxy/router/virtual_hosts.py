@@ -4,6 +4,7 @@ On a plaintext port, each request's ``Host`` selects the listener, and with it t
 """
 
 from collections.abc import Callable
+from typing import override
 
 from proxy.http.client import Client
 from proxy.http.exchange import Exchange
@@ -59,6 +60,7 @@ class IngressHttp1Connection(RoutedHttp1Connection):
         self._hosts = _HostSelector(host, client)
         super().__init__(host.manager(), client, host.router)
 
+    @override
     def _select_pipeline(self, exchange: Exchange) -> Pipeline:
         own = self._hosts.own
         if own.hostnames is None:
@@ -79,6 +81,7 @@ class IngressHttp2Connection(RoutedHttp2Connection):
         self._hosts = _HostSelector(host, client)
         super().__init__(host.manager(), client, host.router)
 
+    @override
     def _select_pipeline(self, exchange: Exchange) -> Pipeline:
         if self._hosts.own.hostnames is None:
             return self._manager.pipeline

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, override
 
 from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
 
@@ -32,12 +32,15 @@ class AnyCaseEntries(Mapping[EntryKey, Mapping[str, Any]]):
     def __init__(self, entries: Mapping[EntryKey, Mapping[str, Any]]) -> None:
         self.exact = entries
 
+    @override
     def __getitem__(self, key: EntryKey) -> Mapping[str, Any]:
         return self.exact[self.stored_key(key)]
 
+    @override
     def __iter__(self) -> Iterator[EntryKey]:
         return iter(self.exact)
 
+    @override
     def __len__(self) -> int:
         return len(self.exact)
 

@@ -5,7 +5,7 @@ Source: Consul's reference of the external authorization extension.
 
 import re
 from http import HTTPStatus
-from typing import Any
+from typing import Any, override
 
 import msgspec
 from msgspec.structs import replace
@@ -54,6 +54,7 @@ class Target(Schema, frozen=True):
             return "", 0
         return found[1].strip("[]").replace("localhost", LOOPBACK), int(found[2])
 
+    @override
     def input_problems(self) -> Problems:
         if (self.service is None) == (not self.uri):
             yield "", "must have either Service or URI"
@@ -77,6 +78,7 @@ class HeaderValue(Schema, frozen=True):
     key: str = ""
     value: str = ""
 
+    @override
     def input_problems(self) -> Problems:
         change = HeaderChange(set={self.key: self.value})
         for _, text in (*header_change_problems(change), *variable_problems(change)):
@@ -101,6 +103,7 @@ class NameMatcher(Schema, frozen=True):
         text = self.exact or self.prefix or self.suffix or self.contains
         return self.safe_regex or before + re.escape(text) + after
 
+    @override
     def input_problems(self) -> Problems:
         if sum(map(bool, (self.exact, self.prefix, self.suffix, self.contains, self.safe_regex))) != 1:
             yield "", "must have exactly one of Exact, Prefix, Suffix, Contains and SafeRegex"
@@ -109,6 +112,7 @@ class NameMatcher(Schema, frozen=True):
 
 
 class _HeaderLists(Schema, frozen=True):
+    @override
     def problems(self) -> Problems:
         if sum(map(len, msgspec.structs.astuple(self))) > MATCHERS_MAX:
             yield "", f"has more than {MATCHERS_MAX} items"
@@ -141,6 +145,7 @@ class HttpService(Schema, frozen=True):
     authorization_request: AuthorizationRequest = AuthorizationRequest()
     authorization_response: AuthorizationResponse = AuthorizationResponse()
 
+    @override
     def input_problems(self) -> Problems:
         if self.path_prefix and not _PATH_PREFIX.fullmatch(self.path_prefix):
             yield "PathPrefix", "must be a percent-encoded path that begins with '/'"
@@ -170,6 +175,7 @@ class GrpcService(Schema, frozen=True):
     authority: str = ""
     initial_metadata: tuple[HeaderValue, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         if not _AUTHORITY.fullmatch(self.authority):
             yield "Authority", "must be a hostname, optionally with a port"
@@ -213,6 +219,7 @@ class Config(Schema, frozen=True):
         "StatPrefix": ("metrics have fixed names", ()),
     }
 
+    @override
     def input_problems(self) -> Problems:
         if (self.http_service is None) == (self.grpc_service is None):
             yield "", "must have either HttpService or GrpcService"

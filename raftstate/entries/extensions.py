@@ -5,7 +5,7 @@ The entries' schemas leave the list untyped, because replicas must accept the em
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -42,6 +42,7 @@ class Extension(Schema, frozen=True):
 class _Extensions(Schema, frozen=True):
     envoy_extensions: tuple[Extension, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         if len(self.envoy_extensions) > EXTENSIONS_MAX:
             yield FIELD, f"has {len(self.envoy_extensions)} items; the maximum is {EXTENSIONS_MAX}"

@@ -1,6 +1,7 @@
 """``ClientAddresses``, ``ForwardAuth`` and ``Compression`` in gateway entries: schemas and validation. Pure."""
 
 import re
+from typing import override
 
 import msgspec
 
@@ -24,6 +25,7 @@ class ClientAddressesFilter(Schema, frozen=True):
     allow: tuple[str, ...] = ()
     deny: tuple[str, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         if not self.allow and not self.deny:
             yield "", "must list an address in Allow or Deny"
@@ -49,6 +51,7 @@ class ForwardAuthFilter(Schema, frozen=True):
 
     required_fields = ("Service",)
 
+    @override
     def problems(self) -> Problems:
         if self.service == "*" or is_listener(self.service):
             yield "Service", f"{self.service[:80]!r} is not the name of a service"
@@ -73,6 +76,7 @@ class CompressionFilter(Schema, frozen=True):
     content_types: tuple[str, ...] = ()
     authenticated: bool = False
 
+    @override
     def problems(self) -> Problems:
         if self.min_size < 0:
             yield "MinSize", f"{self.min_size} must not be negative"

@@ -1,6 +1,7 @@
 """The schemas and validation of the CORS, mirror and path settings of an ``http-route``."""
 
 import re
+from typing import override
 
 from raftstate.entries.http_validation import TOKEN, rewrite_path_problems
 from raftstate.entries.schema import NamespacedSchema, Problems, Schema
@@ -29,6 +30,7 @@ class Fraction(Schema, frozen=True):
     numerator: int = 0
     denominator: int = 100
 
+    @override
     def problems(self) -> Problems:
         if self.denominator < 1:
             yield "Denominator", f"{self.denominator} must be at least 1"
@@ -50,6 +52,7 @@ class RequestMirror(Schema, frozen=True):
             return 100 * self.fraction.numerator / self.fraction.denominator
         return 100.0 if self.percent is None else self.percent
 
+    @override
     def problems(self) -> Problems:
         if self.percent is not None and self.fraction is not None:
             yield "", "only one of Percent and Fraction can be set"

@@ -1,7 +1,7 @@
 """Circuit breakers and passive health checks, in ``service-defaults`` and in the entries of gateways. Pure."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -21,6 +21,7 @@ class Limits(Schema, frozen=True):
     max_pending_requests: int | None = None
     max_concurrent_requests: int | None = None
 
+    @override
     def problems(self) -> Problems:
         for field in Limits.__struct_fields__:
             if (getattr(self, field) or 0) < 0:
@@ -42,6 +43,7 @@ class PassiveHealthCheck(Schema, frozen=True):
 
     unsupported_fields = {"ConsecutiveGatewayFailure": _ALL_5XX, "EnforcingConsecutiveGatewayFailure": _ALL_5XX}
 
+    @override
     def problems(self) -> Problems:
         for field, count in (("MaxFailures", self.max_failures), ("Consecutive5xx", self.consecutive_5xx)):
             if count is not None and count < 0:

@@ -1,6 +1,7 @@
 """ACL tables: tokens, roles and policies, indexed by ID, name and secret."""
 
 from collections.abc import Iterable
+from typing import override
 
 from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
 from raftstate.model.rows.hosts import host_id_in
@@ -22,9 +23,11 @@ class Tokens(Table[str, Token]):
         self.resolved: dict[str, tuple[int, ReadResult]] = {}
         """Cache of resolved secrets, each with the index of the last ACL change at the time. Not replicated."""
 
+    @override
     def groups(self, row: Token) -> Iterable[Group[str, Token]]:
         return [(self.by_host_id, host_id_in(row.accessor_id))]
 
+    @override
     def reindex(self, key: str, old: Token | None, new: Token | None) -> None:
         super().reindex(key, old, new)
         if old is not None:
@@ -47,6 +50,7 @@ class NamedRows[Named: (Policy, Role)](Table[str, Named]):
         super().__init__(undo_log)
         self.by_name: dict[str, Named] = {}
 
+    @override
     def reindex(self, key: str, old: Named | None, new: Named | None) -> None:
         if old is not None:
             self.by_name.pop(old.name, None)

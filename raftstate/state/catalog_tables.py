@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
@@ -30,10 +30,12 @@ class ByName(dict[str, dict[InstanceKey, ServiceInstance]]):
         super().__init__()
         self.spellings = Spellings()
 
+    @override
     def __setitem__(self, name: str, rows: dict[InstanceKey, ServiceInstance]) -> None:
         super().__setitem__(name, rows)
         self.spellings.add(name)
 
+    @override
     def __delitem__(self, name: str) -> None:
         super().__delitem__(name)
         self.spellings.remove(name)
@@ -52,6 +54,7 @@ class Nodes(Table[str, Node]):
         """How many nodes name each datacenter."""
         self.spellings = Spellings()
 
+    @override
     def reindex(self, key: str, old: Node | None, new: Node | None) -> None:
         self._recent.instances.record((key, ""))
         self._recent.names.record(("nodes", key))
@@ -107,9 +110,11 @@ class Services(Table[InstanceKey, ServiceInstance]):
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
         """The cached result of ``catalog.service_names`` and its index. Only that query writes it."""
 
+    @override
     def digest_input(self, key: InstanceKey, row: ServiceInstance) -> Any:
         return row if row.proxy is None else without_unused_fields(row)
 
+    @override
     def groups(self, row: ServiceInstance) -> Iterable[Group[InstanceKey, ServiceInstance]]:
         typical = row.kind == KIND_TYPICAL
         return (
@@ -131,6 +136,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
             ),
         )
 
+    @override
     def reindex(self, key: InstanceKey, old: ServiceInstance | None, new: ServiceInstance | None) -> None:
         self._recent.instances.record(key)
         super().reindex(key, old, new)
@@ -176,6 +182,7 @@ class Checks(Table[CheckKey, Check]):
         self.by_status: dict[str, dict[CheckKey, Check]] = {}
         self.order: OrderedRows[CheckKey, Check] = OrderedRows()
 
+    @override
     def groups(self, row: Check) -> Iterable[Group[CheckKey, Check]]:
         if not row.service_id:
             return (self.by_node, row.node), (self.by_status, row.status), (self.node_level, row.node)
@@ -186,6 +193,7 @@ class Checks(Table[CheckKey, Check]):
             (self.by_service, row.service_name),
         )
 
+    @override
     def reindex(self, key: CheckKey, old: Check | None, new: Check | None) -> None:
         for row in (old, new):
             if row is not None:

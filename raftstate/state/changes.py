@@ -9,6 +9,7 @@ is the highest of all spellings.
 """
 
 from collections.abc import Mapping
+from typing import override
 
 from raftstate.model.values.name_case import name_key
 from raftstate.state.table import UndoLog, ValueTable, group_remove
@@ -51,6 +52,7 @@ class Changes(ValueTable[WatchKey, int]):
             else:
                 rows[key] = index
 
+    @override
     def reindex(self, key: WatchKey, old: int | None, new: int | None) -> None:
         if new is not None and new < 0:
             self.tombstones[key] = None

@@ -3,7 +3,7 @@
 import datetime
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from msgspec.structs import replace
 
@@ -43,6 +43,7 @@ class JoinTokens(Table[str, StoredJoinToken]):
 
     name, row_type, keyed_by, since_level = "join-tokens", StoredJoinToken, "name", 3
 
+    @override
     def digest_input(self, key: str, row: StoredJoinToken) -> Any:
         return without_unused_fields(row)
 
@@ -56,9 +57,11 @@ class Hosts(Table[str, Host]):
         super().__init__(undo_log)
         self.by_name: dict[str, dict[str, Host]] = {}
 
+    @override
     def digest_input(self, key: str, row: Host) -> Any:
         return without_unused_fields(row)
 
+    @override
     def groups(self, row: Host) -> Iterable[Group[str, Host]]:
         return [(self.by_name, name) for name in dict.fromkeys(row.names)]
 

@@ -1,7 +1,7 @@
 """The table of intentions."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.intention import Intention, needs_http
@@ -54,9 +54,11 @@ class Intentions(Table[IntentionKey, Intention]):
         self.needing_http: dict[str, dict[IntentionKey, Intention]] = {}
         """The intentions with permissions or a JWT, by their destination service in lower case."""
 
+    @override
     def digest_input(self, key: IntentionKey, row: Intention) -> Any:
         return without_unused_fields(row, since_level=2)  # 0.3.0 includes the unused fields of level 1
 
+    @override
     def groups(self, row: Intention) -> Iterable[Group[IntentionKey, Intention]]:
         for watch in intention_watch_keys(intention_key(row)):
             yield self.by_watch, watch
@@ -65,6 +67,7 @@ class Intentions(Table[IntentionKey, Intention]):
         if needs_http(row):
             yield self.needing_http, name_key(row.destination_service or row.destination_name)
 
+    @override
     def reindex(self, key: IntentionKey, old: Intention | None, new: Intention | None) -> None:
         super().reindex(key, old, new)
         if old is not None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from itertools import chain
+from typing import override
 
 import msgspec
 
@@ -24,9 +25,11 @@ class Entries(OrderedTable[KVEntry]):
         self.by_session: dict[str, dict[str, KVEntry]] = {}
         self.removed = RemovedRanges(undo_log, self.order)
 
+    @override
     def index_of(self, row: KVEntry) -> int:
         return row.modify_index
 
+    @override
     def reindex(self, key: str, old: KVEntry | None, new: KVEntry | None) -> None:
         if old is not None and old.session is not msgspec.UNSET:
             group_remove(self.by_session, old.session, key)
@@ -46,6 +49,7 @@ class Tombstones(OrderedTable[int], ValueTable[str, int]):
 
     name, row_type = "kv-tombstones", tuple[str, int]
 
+    @override
     def index_of(self, row: int) -> int:
         return row
 
@@ -81,6 +85,7 @@ class TreeTombstones(Tombstones):
         self._lengths: set[int] = set()
         """The lengths that its prefixes may have."""
 
+    @override
     def reindex(self, key: str, old: int | None, new: int | None) -> None:
         self._lengths.add(len(key))
 
@@ -100,6 +105,7 @@ class Sessions(Table[str, Session]):
         self.by_check: dict[tuple[str, str], dict[str, Session]] = {}
         """Sessions that end when the check (node, check id) fails."""
 
+    @override
     def groups(self, row: Session) -> Iterable[Group[str, Session]]:
         yield self.by_node, row.node
         for check_id in check_ids(row):

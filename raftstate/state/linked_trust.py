@@ -4,7 +4,7 @@ A stored row counts only while its link exists, so removing a link ends the trus
 """
 
 import hashlib
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from msgspec.structs import replace
 
@@ -34,6 +34,7 @@ class LinkedTrusts(Table[str, LinkedTrust]):
 
     name, row_type, keyed_by, since_level = "linked-trust", LinkedTrust, "cluster", 2
 
+    @override
     def digest_input(self, key: str, row: LinkedTrust) -> Any:
         return without_unused_fields(row, since_level=10)
 

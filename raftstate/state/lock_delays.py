@@ -5,6 +5,7 @@ So a delay lasts until the leader ends it with `EndLockDelays`; see `node.server
 """
 
 from collections.abc import Iterable
+from typing import override
 
 import msgspec
 
@@ -40,6 +41,7 @@ class DelayedKeys(Table[str, DelayedKey]):
         super().__init__(undo_log)
         self.by_delay: dict[Delay, dict[str, DelayedKey]] = {}
 
+    @override
     def groups(self, row: DelayedKey) -> Iterable[Group[str, DelayedKey]]:
         return [(self.by_delay, row.delay)]
 

@@ -5,7 +5,7 @@ lookup of a key.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any, cast
+from typing import Any, cast, override
 
 from raftstate.state.ordered_rows import Block, OrderedRows
 from raftstate.state.table import Table, TableCursor, UndoLog
@@ -23,11 +23,13 @@ class OrderedTable[R](Table[str, R]):
         """Return the log index of a row's last change."""
         raise NotImplementedError
 
+    @override
     def put(self, key: str, row: R) -> None:
         old = self.order.put(key, row, self.index_of(row))
         self._undo_log.append((self, key, old))
         self.reindex(key, old, row)
 
+    @override
     def remove(self, key: str) -> R | None:
         old = self.order.get(key)
         if old is not None:
@@ -36,6 +38,7 @@ class OrderedTable[R](Table[str, R]):
             self.reindex(key, old, None)
         return old
 
+    @override
     def cursor(self) -> TableCursor[str, R]:
         return _BlockCursor(self)
 
@@ -44,22 +47,27 @@ class _RowsByKey[R](Mapping[str, R]):
     def __init__(self, order: OrderedRows[str, R]) -> None:
         self._order = order
 
+    @override
     def get(self, key: str, default: Any = None) -> Any:
         row = self._order.get(key)
         return default if row is None else row
 
+    @override
     def __getitem__(self, key: str) -> R:
         row = self._order.get(key)
         if row is None:
             raise KeyError(key)
         return row
 
+    @override
     def __contains__(self, key: Any) -> bool:
         return self._order.get(key) is not None
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._order)
 
+    @override
     def __len__(self) -> int:
         return self._order.count
 
@@ -69,11 +77,13 @@ class _BlockCursor[R](TableCursor[str, R]):
         super().__init__(table)
         self._unread = table.order.between()[::-1]
 
+    @override
     def __iter__(self) -> Iterator[tuple[str, R]]:
         while self._unread:
             block = self._unread.pop()
             yield from zip(block.keys, block.rows, strict=True)
 
+    @override
     def close(self) -> None:
         self._unread.clear()
 
@@ -95,6 +105,7 @@ class RemovedRanges[R](Table[object, list[Block[str, R]]]):
         if blocks := self._order.cut(start, end):
             self.put(object(), blocks)
 
+    @override
     def reindex(self, key: object, old: list[Block[str, R]] | None, new: list[Block[str, R]] | None) -> None:
         if old is not None:
             self._order.paste(old)

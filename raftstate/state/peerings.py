@@ -1,6 +1,6 @@
 """Commands and queries for peerings. Only servers write them, and they are never replicated to other datacenters."""
 
-from typing import Any
+from typing import Any, override
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ PEERINGS = ("peerings",)
 
 
 class _PeeringTable(Table[str, Peering]):
+    @override
     def digest_input(self, key: str, row: Peering) -> Any:
         return without_unused_fields(row)
 

@@ -1,7 +1,7 @@
 """Writes and reads prepared queries. A template is stored as text, and is rendered where the query is run."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.prepared_query import PreparedQuery
@@ -34,13 +34,16 @@ class PreparedQueries(Table[str, PreparedQuery]):
         """The subset of ``by_name`` that are templates."""
         self.by_session: dict[str, dict[str, PreparedQuery]] = {}
 
+    @override
     def digest_input(self, key: str, row: PreparedQuery) -> Any:
         return without_unused_fields(row)
 
+    @override
     def groups(self, row: PreparedQuery) -> Iterable[Group[str, PreparedQuery]]:
         if row.session:
             yield self.by_session, row.session
 
+    @override
     def reindex(self, key: str, old: PreparedQuery | None, new: PreparedQuery | None) -> None:
         super().reindex(key, old, new)
         if old is not None and old.rule_name is not None:

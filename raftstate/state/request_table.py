@@ -1,6 +1,6 @@
 """The outcomes of recent requests, so that a retry gets the original outcome."""
 
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -46,6 +46,7 @@ class Requests(Table[str, Request]):
         self.generated = 0
         """How many of the IDs are `GENERATED`."""
 
+    @override
     def reindex(self, key: str, old: Request | None, new: Request | None) -> None:
         if old is not None:
             self.weight -= _weight(old)
@@ -58,6 +59,7 @@ class Requests(Table[str, Request]):
                 self.large[key] = new
             self.generated += key.startswith(GENERATED)
 
+    @override
     def digest_input(self, key: str, row: Request) -> Any:
         """Omit what differs between releases: the message of a rejection, and unused new fields in a result."""
         if row.refusal is not None:

@@ -6,7 +6,7 @@ its key is retired, so ``tests/unit/raftstate/state/test_sealed.py`` compares th
 
 import base64
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
@@ -68,12 +68,15 @@ class SealedField(msgspec.Struct, frozen=True):
 class SealedEntryField(SealedField, frozen=True):
     """The `key_material.SECRET_FIELDS` of one kind of configuration entry, which are text."""
 
+    @override
     def ids(self, table: Any) -> list[str]:
         return [name for _, name in table.by_kind.get(self.kind, ())]
 
+    @override
     def key(self, id: str) -> Any:
         return self.kind, id
 
+    @override
     def changed(self, row: Any, change: Change) -> Any:
         def change_text(text: str) -> str:
             try:

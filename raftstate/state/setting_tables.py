@@ -1,7 +1,7 @@
 """Tables of operator settings: the mesh CA, autopilot and configuration entries."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from raftstate.entries.affected import references_in
 from raftstate.entries.any_case import EntrySpellings
@@ -34,6 +34,7 @@ class CARoots(Table[str, CARoot]):
 
     name, row_type = "ca-roots", CARoot
 
+    @override
     def digest_input(self, key: str, row: CARoot) -> Any:
         return without_unused_fields(row)
 
@@ -62,6 +63,7 @@ class Revocations(Table[RevocationKey, Revocation]):
         self.expired: dict[RevocationKey, Revocation] = {}
         """Those of certificates that had already expired."""
 
+    @override
     def reindex(self, key: RevocationKey, old: Revocation | None, new: Revocation | None) -> None:
         self._recent.revocations.record(key)
         if old is not None:
@@ -72,6 +74,7 @@ class Revocations(Table[RevocationKey, Revocation]):
             if new.is_expired:
                 self.expired[key] = new
 
+    @override
     def digest_input(self, key: RevocationKey, row: Revocation) -> Any:
         return without_unused_fields(row)
 
@@ -91,6 +94,7 @@ class LinkedRevocations(Table[LinkedRevocationKey, LinkedRevocation]):
         self._recent = recent or RecentChanges()
         self.by_cluster: dict[str, RevocationBuckets] = {}
 
+    @override
     def reindex(self, key: LinkedRevocationKey, old: LinkedRevocation | None, new: LinkedRevocation | None) -> None:
         self._recent.linked_revocations.record(key)
         cluster = key[0]
@@ -110,6 +114,7 @@ class Autopilot(Table[str, AutopilotConfig]):
 
     name, row_type, keyed_by = "autopilot", AutopilotConfig, ""
 
+    @override
     def digest_input(self, key: str, row: AutopilotConfig) -> Any:
         return without_unused_fields(row)
 
@@ -148,6 +153,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         """Return a row's entry as queries return it."""
         return self.sanitized.get((row.kind, row.name), row.entry)
 
+    @override
     def reindex(self, key: tuple[str, str], old: ConfigEntry | None, new: ConfigEntry | None) -> None:
         super().reindex(key, old, new)
         self.spellings.record(key, exists=new is not None)
@@ -155,6 +161,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         if new is not None and (entry := sanitized(new.kind, new.entry)) != new.entry:
             self.sanitized[key] = entry
 
+    @override
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind
         yield self.by_name, name_key(row.name)

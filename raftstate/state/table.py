@@ -7,7 +7,7 @@ given the same rows. `tests/property/test_state_laws.py` checks this.
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar, cast, override
 
 import msgspec
 
@@ -31,6 +31,7 @@ class Table[K: Hashable, R]:
     key_of: Callable[[R], K]
     """Returns the key of a row."""
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         fields = cls.keyed_by.split()
@@ -116,9 +117,11 @@ class Table[K: Hashable, R]:
 class ValueTable[K: Hashable, R](Table[K, R]):
     """A table whose rows (plain numbers, for example) do not contain their key. Snapshots store key-row pairs."""
 
+    @override
     def pack(self, key: K, row: R) -> tuple[K, R]:
         return key, row
 
+    @override
     def unpack(self, data: bytes) -> tuple[K, R]:
         key, row = self._decoder.decode(data)
         return key, row

@@ -12,7 +12,7 @@ resolves collisions: a service keeps its address for as long as it exists.
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, override
 
 from msgspec.structs import replace
 
@@ -71,6 +71,7 @@ class VirtualAddresses(Table[str, MeshService]):
         super().__init__(undo_log)
         self.by_address: dict[str, dict[str, MeshService]] = {}
 
+    @override
     def groups(self, row: MeshService) -> Iterable[Group[str, MeshService]]:
         return [(self.by_address, address) for address in (row.address, *row.manual_addresses)]
 

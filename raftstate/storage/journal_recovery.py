@@ -6,6 +6,7 @@ cannot differ from the state after a restart. `recover` only reads the directory
 
 import bisect
 import os.path
+from typing import override
 
 import msgspec
 
@@ -65,6 +66,7 @@ class LogState(msgspec.Struct):
 class _UncompactedLog(LogState):
     """Keeps the compacted entries, which are needed again if the snapshot that covered them is damaged."""
 
+    @override
     def apply(self, record: Record) -> None:
         if record.kind is not Kind.COMPACT:
             super().apply(record)

@@ -6,7 +6,7 @@ import socket
 import sys
 from collections import deque
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any, cast, override
 
 from raftstate.errors import RaftError
 from raftstate.model.values.address import partition_address
@@ -87,6 +87,7 @@ class Sender(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._paused = self._flushing = False
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES)
@@ -133,14 +134,17 @@ class Sender(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    @override
     def pause_writing(self) -> None:
         self._paused = True
 
+    @override
     def resume_writing(self) -> None:
         self._paused = False
         if not self._flushing:
             self._flush()
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._greeting += data
         if self._greeting == HELLO:
@@ -151,6 +155,7 @@ class Sender(asyncio.Protocol):
                 log.warning("raft: a peer sent data on a send-only link; closed it")
             self.abort()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         for lane in self._lanes:
@@ -203,12 +208,14 @@ class Receiver(asyncio.Protocol):
         self._buffer = bytearray()
         self._transport: asyncio.Transport | None = None
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         _set_socket_options(self._transport)
         self._transport.write(HELLO)
         self._on_open(self)
 
+    @override
     def data_received(self, data: bytes) -> None:
         buffer = self._buffer
         body = len(data) - _LENGTH_BYTES
@@ -246,9 +253,11 @@ class Receiver(asyncio.Protocol):
             return False
         return True
 
+    @override
     def eof_received(self) -> bool:
         return False
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._buffer.clear()

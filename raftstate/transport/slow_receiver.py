@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -37,6 +37,7 @@ class SlowReceiver(Receiver):
         """When the link had finished sending the previous piece."""
         self._timer: asyncio.TimerHandle | None = None
 
+    @override
     def data_received(self, data: bytes) -> None:
         if not self._queue and self._speed() == FULL_SPEED:
             super().data_received(data)
@@ -49,6 +50,7 @@ class SlowReceiver(Receiver):
         if self._timer is None:
             self._release()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._queue.clear()
         super().connection_lost(exc)

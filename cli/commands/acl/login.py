@@ -6,7 +6,7 @@ import time
 import webbrowser
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from urllib.parse import parse_qs, urlsplit
 
 from cli.api.client import API_FLAGS, Api
@@ -101,6 +101,7 @@ class _CallbackHandler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(text.encode())
 
+    @override
     def log_message(self, format: str, *args: Any) -> None:
         """Log nothing, because the URL contains the authorization code."""
 

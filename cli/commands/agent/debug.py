@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.host_defaults import data_dir, is_host_agent
@@ -118,6 +118,7 @@ class _LogReader(threading.Thread):
         self._level = level
         self.lines: list[str] = []
 
+    @override
     def run(self) -> None:
         try:
             for line in log_lines(self._api, self._level):

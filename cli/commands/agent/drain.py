@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import msgspec
 
@@ -41,6 +41,7 @@ class _Target(NamedTuple):
     def ids(self) -> list[str]:
         return [row.id for row in self.instances]
 
+    @override
     def __str__(self) -> str:
         return "this host" if self.is_host else one_line(join_names(self.ids))
 

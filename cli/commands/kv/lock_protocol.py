@@ -16,6 +16,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import override
 
 from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UserFacingError
@@ -162,6 +163,7 @@ class SessionLock(ABC):
 class Lock(SessionLock):
     """A lock that one session holds at a time."""
 
+    @override
     def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
         rows, index = self._read(self.key, index, wait_s)
         row = rows[0] if rows else None
@@ -174,10 +176,12 @@ class Lock(SessionLock):
         time.sleep(RETRY_S)
         return False, 0
 
+    @override
     def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
         rows, index = self._read(self.key, index, wait_s)
         return bool(rows) and rows[0].get("Session") == self.session, index
 
+    @override
     def _release_keys(self) -> None:
         self._put(self.key, b"", LOCK_FLAGS, release=self.session)
         self._default_timeout_api.sessions.destroy(self.session)
@@ -198,6 +202,7 @@ class Semaphore(SessionLock):
         super().__init__(api, prefix, ttl_s, name, forwarded_signals)
         self.limit = limit
 
+    @override
     def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
         if not index:
             self._put(f"{self.prefix}/{self.session}", b"", SEMAPHORE_FLAGS, acquire=self.session)
@@ -208,6 +213,7 @@ class Semaphore(SessionLock):
             return False, index
         return self._write_holders({*holders, self.session}, row_index), 0
 
+    @override
     def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
         holders, _, index = self._holders(index, wait_s)
         return self.session in holders, index
@@ -234,6 +240,7 @@ class Semaphore(SessionLock):
         state = {"Limit": self.limit, "Holders": dict.fromkeys(sorted(holders), True)}
         return self._put(self.key, json.dumps(state).encode(), SEMAPHORE_FLAGS, cas=str(row_index))
 
+    @override
     def _release_keys(self) -> None:
         with suppress(LockConflict):  # in which case there is no slot to release
             holders, row_index, _ = self._holders(0, 0.0)

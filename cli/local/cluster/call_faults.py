@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -41,6 +41,7 @@ class CallFault(msgspec.Struct, frozen=True):
         """Whether it affects individual requests, instead of connections."""
         return bool(self.status or self.path or self.percent != 100)
 
+    @override
     def __str__(self) -> str:
         details = (
             self.action,

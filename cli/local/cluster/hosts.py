@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from cli.errors import CliError, UserFacingError
 from cli.local.cluster.node_faults import READY_TIMEOUT_S
@@ -28,6 +28,7 @@ class UserService(NamedTuple):
     pid: int
     """The process that listens on its port; 0 if there is none."""
 
+    @override
     def __str__(self) -> str:
         return f"{one_line(self.id)} (pid {self.pid})" if self.pid else one_line(self.id)
 

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from node.host.stored_files import json_of, read_stored
 
@@ -22,6 +22,7 @@ class Slowness(NamedTuple):
     bits_per_s: float = 0.0
     delay_s: float = 0.0
 
+    @override
     def __str__(self) -> str:
         parts = []
         if self.disk_s:

@@ -1,6 +1,7 @@
 """The configuration of an API or ingress gateway. Each listener in its entry is represented as an upstream."""
 
 from collections.abc import Iterator
+from typing import override
 
 import msgspec
 
@@ -54,6 +55,7 @@ def ingress_listener(
 class IngressGatewayBuilder(ConfigBuilder):
     """Watches one gateway's ``api-gateway`` or ``ingress-gateway`` entry."""
 
+    @override
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
         super().open(leaf)
@@ -73,10 +75,12 @@ class IngressGatewayBuilder(ConfigBuilder):
         self._retained: GatewayEntry | None = None
 
     @property
+    @override
     def has_pending_certificates(self) -> bool:
         """Whether the gateway is still waiting for certificates of its listeners."""
         return bool(self._certificates.pending)
 
+    @override
     def _build_kind(self, partial: bool) -> KindPart:
         feeds = self._listener_feeds()
         for feed in feeds:

@@ -1,7 +1,7 @@
 """The upstreams that intentions allow a proxy to call, for proxies that cannot wait to ask for them on demand."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, override
 
 from node.agent.proxy_config.kubernetes_routes import Configure
 from node.agent.proxy_config.transparent import Entry, TransparentFeed
@@ -80,6 +80,7 @@ class IntendedUpstreamsFeed(TransparentFeed):
     _is_known = False
     """Whether ``wanted`` reflects the intentions."""
 
+    @override
     def config(
         self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
     ) -> TransparentConfig | None:
@@ -103,6 +104,7 @@ class IntendedUpstreamsFeed(TransparentFeed):
             self.want(intended_upstreams(*inputs, remote_aliases(entries, config.services)))
         return config
 
+    @override
     def upstreams(
         self, proxy: ServiceProxy, configure: Configure, inputs: object = None
     ) -> Sequence[SidecarUpstream | None]:

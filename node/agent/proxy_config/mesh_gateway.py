@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 import msgspec
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ Subsets = tuple[tuple[str, bool], ...]
 class MeshGatewayBuilder(ConfigBuilder):
     """Watches every service that other clusters may call, and the gateways of those clusters."""
 
+    @override
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
         super().open(leaf)
@@ -51,6 +52,7 @@ class MeshGatewayBuilder(ConfigBuilder):
         self._resources.push_async_callback(tasks.close)
         tasks.start_job(AgentJob.MESH_GATEWAY_DIALABILITY, self._follow_dialable)
 
+    @override
     def _build_kind(self, partial: bool) -> KindPart:
         return KindPart(
             self._configure(self._declared_upstreams(), partial),

@@ -1,6 +1,7 @@
 """Sends a pod's sidecar the upstreams that it may need, so that a first call works without the agent and servers."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import override
 
 from msgspec.structs import replace
 
@@ -67,6 +68,7 @@ class PreloadingFeed(TransparentFeed):
     _requested: tuple[str, ...] = ()
     _preloaded: Sequence[str] = ()
 
+    @override
     def want(self, names: Iterable[str]) -> None:
         """Replace the upstreams that the sidecar uses."""
         self._requested = tuple(names)
@@ -74,10 +76,12 @@ class PreloadingFeed(TransparentFeed):
         self.unused = frozenset(self._preloaded).difference(self._requested)
 
     @property
+    @override
     def is_preloading(self) -> bool:
         """Whether the intentions or an upstream are not known yet."""
         return self._intentions is not None and (not self._intentions.is_loaded or self.has_unknown_upstreams)
 
+    @override
     def config(
         self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
     ) -> TransparentConfig | None:

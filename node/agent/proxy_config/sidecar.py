@@ -1,6 +1,7 @@
 """The configuration of a sidecar: the common part, transparent mode and permissive mTLS."""
 
 import logging
+from typing import override
 
 from msgspec.structs import replace
 
@@ -33,6 +34,7 @@ class SidecarBuilder(ConfigBuilder):
 
     transparent: TransparentFeed
 
+    @override
     def __post_init__(self) -> None:
         super().__post_init__()
         self._pod_ports: View | None = None
@@ -47,6 +49,7 @@ class SidecarBuilder(ConfigBuilder):
             return IntendedUpstreamsFeed(*arguments)
         return PreloadingFeed(*arguments)
 
+    @override
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
         super().open(leaf)
@@ -54,6 +57,7 @@ class SidecarBuilder(ConfigBuilder):
         if isinstance(self.transparent, PreloadingFeed) and app is not None and POD_UID_META in app.meta:
             self.transparent.namespace = app.meta.get(NAMESPACE_META, "")
 
+    @override
     def _build_kind(self, partial: bool) -> KindPart:
         proxy = self.proxy
         settings = self.proxy.settings
@@ -70,6 +74,7 @@ class SidecarBuilder(ConfigBuilder):
             on_demand = [None]
         return KindPart([*upstreams, *on_demand], {"transparent": transparent})
 
+    @override
     def _app_address(self, settings: ProxySettings) -> str:
         """A pod registers its own address, so that it is called as without a sidecar. That is the source too."""
         is_pod = is_pod_identity(self.proxy.settings.destination_service_name)
@@ -96,12 +101,14 @@ class SidecarBuilder(ConfigBuilder):
         self._loop_warnings[upstream.name] = warning
         return upstream
 
+    @override
     def _uses_remote_source(self, settings: ProxySettings) -> bool:
         if setting := settings.caller_address:
             return setting != CallerAddress.LOOPBACK
         mode = with_mode(self.proxy.settings, self._defaults.row, self._proxy_defaults.row).mode
         return mode == TRANSPARENT or self.proxy.namespaced
 
+    @override
     def _further_ports(self, partial: bool) -> tuple[ServicePort, ...] | None:
         if self._pod_ports is None:
             app = self.proxy.app()
@@ -111,9 +118,11 @@ class SidecarBuilder(ConfigBuilder):
         return self._pod_ports.typed(ServicePort) if self._pod_ports.is_loaded or partial else None
 
     @property
+    @override
     def _is_permissive(self) -> bool:
         return is_permissive(self._defaults.row, self._proxy_defaults.row)
 
+    @override
     def _plaintext_port(self) -> int:
         port = self.proxy.settings.local_service_port
         if not (port and self._is_permissive):

@@ -3,7 +3,7 @@
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 
@@ -36,12 +36,14 @@ Entry = Mapping[str, Any]
 class TerminatingGatewayBuilder(ConfigBuilder):
     """Builds the configuration of a terminating gateway."""
 
+    @override
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
         super().open(leaf)
         self._external = ExternalServices(self._service, self._view_set)
         self._resources.callback(self._external.close)
 
+    @override
     def _build_kind(self, partial: bool) -> KindPart:
         external = self._external
         defaults = self._proxy_defaults.row

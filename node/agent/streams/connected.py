@@ -3,6 +3,7 @@
 import time
 from collections.abc import Mapping
 from enum import Enum, auto
+from typing import override
 
 import msgspec
 
@@ -43,6 +44,7 @@ class StreamOwner(msgspec.Struct, frozen=True):
         """Whether the process is an Envoy."""
         return self.pid == ENVOY_PID
 
+    @override
     def __str__(self) -> str:
         timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.since))
         return f"pid {self.pid or 'unknown'}, since {timestamp}"

@@ -12,7 +12,7 @@ import urllib.parse
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
-from typing import IO, Any, NamedTuple, Self, TypedDict, Unpack
+from typing import IO, Any, NamedTuple, Self, TypedDict, Unpack, override
 lazy from http import HTTPStatus
 
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
@@ -190,6 +190,7 @@ class ApiClient(Subjects):
         headers = {"X-Consul-Token": self.token, "Authorization": self.basic_auth}
         return {name: value for name, value in headers.items() if value}
 
+    @override
     def get(
         self,
         path: str,
@@ -209,10 +210,12 @@ class ApiClient(Subjects):
         request = Request("GET", path, params, into=into)
         return self._request_with_retries(request, statuses, blocking_wait_s=blocking_wait_s)
 
+    @override
     def put(self, path: str, body: Any = None, params: Params = (), *, takes_s: float = 0.0) -> Response[Any]:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes. See `write` for ``takes_s``."""
         return self.write("PUT", path, body, params, takes_s=takes_s)
 
+    @override
     def write(
         self,
         method: str,
@@ -236,6 +239,7 @@ class ApiClient(Subjects):
         accepted = (200, 404) if allow_404 else (200,)
         return self._request_with_retries(request, accepted, once=once, blocking_wait_s=takes_s)
 
+    @override
     def read_stream(
         self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0, on_connect: OnConnect = None
     ) -> Iterator[bytes]:
@@ -250,6 +254,7 @@ class ApiClient(Subjects):
         except _ConnectionLost as error:
             raise ApiError(f"the response was cut short: {error}; nothing usable was received") from None
 
+    @override
     def put_stream(
         self, path: str, blocks: Iterator[bytes], *, idle_timeout_s: float = 120.0, on_connect: OnConnect = None
     ) -> Response[Any]:

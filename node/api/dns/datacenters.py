@@ -6,7 +6,7 @@ names that were in use keep resolving while its link is down.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, cast
+from typing import Any, cast, override
 
 from msgspec.structs import replace
 
@@ -232,12 +232,15 @@ class _FederatedDirectory:
 class _PeerDirectory(_FederatedDirectory):
     """See `Directory`. A peer exports neither its ingress gateways nor its prepared queries."""
 
+    @override
     async def mesh_name(self, service: str) -> str:
         return await self._mesh_name_in("health.service", service)
 
+    @override
     async def gateways(self, service: str, kinds: tuple[str, ...]) -> Instances:
         return Instances(())
 
+    @override
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
         return Instances(()), "", ""
 

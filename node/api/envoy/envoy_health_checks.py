@@ -8,6 +8,7 @@ fail. Unknown instances are healthy: a check can only close connections, never a
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from typing import override
 from urllib.parse import unquote
 
 import httptools
@@ -169,6 +170,7 @@ class CheckConnection(asyncio.Protocol):
         """Closes the connection if no request arrives, or responds to the held request."""
         checks.connections.add(self)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._head_bytes += len(data)
         try:
@@ -178,6 +180,7 @@ class CheckConnection(asyncio.Protocol):
         except httptools.HttpParserError, httptools.HttpParserUpgrade, ValueError:
             self.abort()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._release()
         self._checks.connections.discard(self)

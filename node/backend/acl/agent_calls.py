@@ -10,7 +10,7 @@ A call from another datacenter has an empty node name, and only the permissions 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, override
 
 from node.backend.acl.commands import list_permissions, reads_tree, required_permissions
 from node.backend.acl.permissions import ANY, Permission, denial_message
@@ -47,12 +47,15 @@ class _WithoutChecks(StoredRows):
         super().__init__(stored.query)
         self._stored = stored
 
+    @override
     async def node(self, node: str) -> Node | None:
         return await self._stored.node(node)
 
+    @override
     async def instance(self, node: str, id: str) -> ServiceInstance | None:
         return await self._stored.instance(node, id)
 
+    @override
     async def check(self, node: str, id: str) -> None:
         return None
 

@@ -1,7 +1,7 @@
 """The stored rows on which a write's permissions depend."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -74,28 +74,35 @@ class LocalRows(StoredRows):
         super().__init__(run_query)
         self._store = store
 
+    @override
     async def node(self, node: str) -> Node | None:
         return self._store().nodes.rows.get(node)
 
+    @override
     async def instance(self, node: str, id: str) -> ServiceInstance | None:
         return self._store().services.rows.get((node, id))
 
+    @override
     async def has_service(self, node: str, service: str) -> bool:
         services = self._store().services
         on_node = services.by_node.get(node, {})
         return not on_node.keys().isdisjoint(services.by_name.get(service, {}).keys())  # it reads the smaller one
 
+    @override
     async def check(self, node: str, id: str) -> Check | None:
         store = self._store()
         return store.checks.rows.get((store.nodes.spellings.find(node), id))
 
+    @override
     async def spelling_of_node(self, node: str) -> str:
         return self._store().nodes.spellings.find(node)
 
+    @override
     async def spellings_of_service(self, service: str) -> set[str]:
         table = self._store().services
         return {name for name in table.spellings.of(service) if name in table.by_name}
 
+    @override
     async def node_of_session(self, id: str) -> str | None:
         session = self._store().sessions.rows.get(id)
         return None if session is None else session.node

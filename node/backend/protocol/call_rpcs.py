@@ -1,6 +1,6 @@
 """The calls that the servers remember, and the RPCs by which they exchange them and supply them to predictions."""
 
-from typing import Any
+from typing import Any, override
 
 import msgspec
 from msgspec.structs import replace
@@ -144,6 +144,7 @@ class GetCallEvidence(OperatorRpc[Any], frozen=True):
     """Only the pairs of these callers are needed. Release 0.14.0 returns the others too."""
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """Paths may be sensitive. But a token that writes a service's intentions could find them by trial."""
         if not params.get("paths"):

@@ -1,6 +1,7 @@
 """On whose behalf a task works. Writes and operator RPCs carry this to the servers, for the audit log."""
 
 from contextvars import ContextVar
+from typing import override
 
 import msgspec
 
@@ -28,6 +29,7 @@ class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
     datacenter: str = ""
     """Empty for this one."""
 
+    @override
     def __repr__(self) -> str:
         return f"Caller({self.origin!r}, {self.node!r}, {self.address!r})"
 

@@ -1,6 +1,6 @@
 """The RPCs that change canary rollouts, and the form in which the API shows a rollout."""
 
-from typing import Any, Literal
+from typing import Any, Literal, override
 
 from msgspec.structs import replace
 
@@ -138,6 +138,7 @@ class StartCanary(OperatorRpc[StartedCanary], frozen=True):
     request_id: str = ""
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """It needs the same permission as the service's entries."""
         return _for_service(cls.spec, params)
@@ -153,6 +154,7 @@ class ChangeCanary(OperatorRpc[CanaryStatus], frozen=True):
     """If set, the ID that the rollout must have."""
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """See `StartCanary`."""
         return _for_service(cls.spec, params)
@@ -165,6 +167,7 @@ class ResetCanary(OperatorRpc[bool], frozen=True):
     service: Text
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """See `StartCanary`."""
         return _for_service(cls.spec, params)

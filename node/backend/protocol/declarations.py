@@ -8,7 +8,7 @@ holds every decision that depends on which RPC it is. It is sent as a name and a
 import uuid
 from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, override
 
 import msgspec
 
@@ -105,6 +105,7 @@ class OperatorRpc[Result](msgspec.Struct, frozen=True, omit_defaults=True):
 
     spec: ClassVar[Spec]
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         if not isinstance(vars(cls).get("spec"), Spec):

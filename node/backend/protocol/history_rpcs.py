@@ -1,7 +1,7 @@
 """The records of the history, as they are stored and sent, and the RPCs that read and purge them."""
 
 from hashlib import blake2b
-from typing import Annotated, Any
+from typing import Annotated, Any, override
 
 import msgspec
 from msgspec.structs import replace
@@ -277,6 +277,7 @@ class ListHistory(OperatorRpc[Entries], frozen=True):
     omits_values: bool = False
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         return replace(cls.spec, on_leader=not params.get("stale"))
 

@@ -1,6 +1,6 @@
 """The operator RPCs for stored join tokens, for expelling hosts, and for the tokens of a host's pods."""
 
-from typing import NotRequired, TypedDict
+from typing import NotRequired, TypedDict, override
 
 from msgspec.structs import replace
 
@@ -56,6 +56,7 @@ class StoreJoinToken(OperatorRpc[NewJoinToken], frozen=True):
     ephemeral: bool = False
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """A role needs the same permission as for a stateless token."""
         return replace(cls.spec, permission=CreateJoinToken.spec_for(params).permission)

@@ -1,6 +1,7 @@
 """The operator RPCs of a live migration from Consul."""
 
 from enum import StrEnum
+from typing import override
 
 from node.backend.protocol.declarations import OPERATOR_READ, OPERATOR_WRITE, Callers, Need, OperatorRpc, Retry, Spec
 from raftstate.acl import WRITE
@@ -34,6 +35,7 @@ class MigrationAccess(Wire, frozen=True):
     client_key_pem: str = ""
     lictor_token: str = ""
 
+    @override
     def __repr__(self) -> str:
         return f"MigrationAccess({self.consul.urls})"
 

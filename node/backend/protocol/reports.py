@@ -1,6 +1,6 @@
 """What an agent reports to its server about the traffic of its sidecars, and the RPCs that send and read it."""
 
-from typing import Any
+from typing import Any, override
 
 import msgspec
 from msgspec.structs import replace
@@ -373,6 +373,7 @@ class ReadTap(OperatorRpc[Any], frozen=True):
     request: bytes
 
     @classmethod
+    @override
     def spec_for(cls, params: Params) -> Spec:
         """The paths of a service's calls may be sensitive."""
         return replace(

@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 
@@ -244,6 +244,7 @@ class ClientConnection(FrameConnection):
         self._last_call_id += 1
         return self._last_call_id
 
+    @override
     def frame_received(self, frame: Frame) -> None:
         """Pass a response to its caller. Responses to cancelled calls are ignored."""
         if isinstance(frame, Response):
@@ -260,10 +261,12 @@ class ClientConnection(FrameConnection):
         else:
             raise BadFrame(f"a server may not send {type(frame).__name__}")
 
+    @override
     def accepts_part(self, call_id: int, incomplete: int) -> bool:
         """Accept only the parts of calls in progress."""
         return call_id in self._waiting or call_id in self._streams
 
+    @override
     def transfer_pending(self, call_id: int) -> None:
         """Pause the call's timeout."""
         if (limit := self._limits.get(call_id)) is not None:
@@ -271,6 +274,7 @@ class ClientConnection(FrameConnection):
             limit.transfer_deadline = limit.transfer_deadline or now + limit.timeout_s + TRANSFER_S_MAX
             self._timeouts.start(call_id, limit.transfer_deadline - now, self._time_out)
 
+    @override
     def transfer_sent(self, call_id: int) -> None:
         """Restart the call's timeout."""
         if (limit := self._limits.get(call_id)) is not None:
@@ -306,6 +310,7 @@ class ClientConnection(FrameConnection):
             return
         stream.items.put_nowait(frame.body)
 
+    @override
     def connection_ended(self, error: BaseException | None) -> None:
         """Fail all calls and streams with Unreachable."""
         reason = f": {_cause(error) if isinstance(error, OSError) else error}" if error else ""
@@ -460,9 +465,11 @@ class EarlyData(asyncio.Protocol):
         self._early: list[bytes] = []
         self._lost: tuple[Exception | None] | None = None
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._early.append(data)
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         self._lost = (error,)
 

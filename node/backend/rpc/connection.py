@@ -7,7 +7,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 from node.backend.rpc.frames import (
     BadFrame,
@@ -96,11 +96,13 @@ class FrameConnection(asyncio.Protocol):
 
     # -- asyncio.Protocol ------------------------------------------------------------------------------------------
 
+    @override
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_BUFFER_HIGH)
         _set_keep_alive(transport.get_extra_info("socket"))
 
+    @override
     def data_received(self, data: bytes) -> None:
         if self.closed or self._dropped():
             return
@@ -137,12 +139,15 @@ class FrameConnection(asyncio.Protocol):
         if (credit := receiver.credit_for(frame)) is not None:
             self._loop.call_soon(self.send, credit)  # after the work that the frame has started
 
+    @override
     def pause_writing(self) -> None:
         self._writable.clear()
 
+    @override
     def resume_writing(self) -> None:
         self._writable.set()
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         self._end(error)
         self._transport = None  # a reference cycle would hold 30 KiB of TLS state until the next collection

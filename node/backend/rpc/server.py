@@ -5,7 +5,7 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import Any
+from typing import Any, override
 
 from node.backend.fairness.scheduler import Work, pause
 from node.backend.fairness.usage import Party
@@ -90,6 +90,7 @@ class ServerConnection(FrameConnection):
     def _subscription_count(self) -> int:
         return len(self._queued) + len(self._feeds) + len(self._subscription_tasks)
 
+    @override
     def frame_received(self, frame: Frame) -> None:
         """Start or cancel a call, add a chunk to its upload, or open the window of its stream."""
         LOOP.requests += 1
@@ -118,6 +119,7 @@ class ServerConnection(FrameConnection):
         else:
             self._queued.pop(call_id, None)
 
+    @override
     def accepts_part(self, call_id: int, incomplete: int) -> bool:
         """See FrameConnection.accepts_part."""
         if incomplete > self._inflight_max:
@@ -252,6 +254,7 @@ class ServerConnection(FrameConnection):
             feed.closed()
             self._fail(call_id, error)
 
+    @override
     def resume_writing(self) -> None:
         """Resume the sources of pushed streams."""
         super().resume_writing()
@@ -260,6 +263,7 @@ class ServerConnection(FrameConnection):
                 break  # one stream has filled the buffer again; the others follow when it has room
             feed.on_writable()
 
+    @override
     def transfer_sent(self, call_id: int) -> None:
         """Resume the source of a pushed stream, after the parts that are being sent now."""
         if call_id in self._feeds:
@@ -322,6 +326,7 @@ class ServerConnection(FrameConnection):
         _ERRORS.labels(str(code)).add()
         self.send(Failure(call_id, code, text[:FAILURE_TEXT_MAX], reason[:64], status))
 
+    @override
     def connection_ended(self, error: BaseException | None) -> None:
         """Cancel all calls."""
         self._queued.clear()

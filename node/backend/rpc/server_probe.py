@@ -5,6 +5,7 @@ The client offers `ALPN_PROBE`. After the mTLS handshake, the server sends one `
 
 import asyncio
 import ssl
+from typing import override
 
 from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
 from node.backend.rpc.client import handshake
@@ -20,10 +21,12 @@ class _Reply(asyncio.Protocol):
     def __init__(self) -> None:
         self.state: asyncio.Future[ServerState] = asyncio.get_running_loop().create_future()
 
+    @override
     def data_received(self, data: bytes) -> None:
         if not self.state.done():
             self.state.set_result(_REPLIES.get(data, ServerState.UP))
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         if not self.state.done():
             self.state.set_result(ServerState.REJECTS)

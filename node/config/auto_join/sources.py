@@ -4,6 +4,7 @@ import re
 import shlex
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import override
 from urllib.parse import urlsplit
 
 from node.config.auto_join.errors import AutoJoinError
@@ -32,6 +33,7 @@ class Source:
     command: tuple[str, ...] = field(default=(), repr=False)
     warnings: tuple[str, ...] = ()
 
+    @override
     def __str__(self) -> str:
         """Describe the entry for logs, without credentials or the command's arguments."""
         if self.provider == EXEC:

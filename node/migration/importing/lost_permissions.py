@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from node.api.desired_state.rows import POLICY, ROLE, Row
 from node.migration.importing.rows import TOKEN, Content, RowKey, key_of
@@ -35,6 +35,7 @@ class Loss(NamedTuple):
     permissions: tuple[str, ...]
     reason: str
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind} {self.name} loses {', '.join(self.permissions)}: {self.reason}"
 

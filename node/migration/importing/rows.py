@@ -6,7 +6,7 @@ Rows from Consul and from Lictor are normalized in the same way, so that they ca
 import datetime
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, override
 
 from node.api.client.subjects.catalog import DEREGISTER_PATH, REGISTER_PATH
 from node.api.desired_state.rows import Row, imported_intention, parse_entry
@@ -68,6 +68,7 @@ class Skipped:
     failed: bool = False
     """Whether this is an error: the object was not readable, or the cluster rejected it."""
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind} {self.name}".rstrip() + f": {self.reason}"
 

@@ -9,7 +9,7 @@ import random
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
-from typing import Any, Protocol
+from typing import Any, Protocol, override
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -342,9 +342,11 @@ class RemoteBackend:
 class PeerBackend(RemoteBackend):
     """`Backend` for a peer. Queries carry no token, so all callers share its watches. The route rejects writes."""
 
+    @override
     def _request(self, name: str, params: Mapping[str, Any] | None, mode: ReadMode = "stale") -> QueryRequest:
         return QueryRequest(name, dict(params or {}), mode)
 
+    @override
     async def _connect(self, timeout_s: float = CONNECT_TIMEOUT_S) -> RemoteConnection:
         if peer_name_problem(peer_of(self.datacenter)):
             raise NoPath.unknown(self.datacenter)

@@ -6,6 +6,7 @@ The SNI always names the peer's servers. A mesh gateway routes by it, and a serv
 import asyncio
 import ssl
 from collections.abc import Callable
+from typing import override
 
 from node.backend.rpc.client import ClientConnection, Handshake, handshake
 from node.backend.rpc.connection import FrameConnection
@@ -63,6 +64,7 @@ class ImportConnection(ClientConnection):
         super().__init__(peer, blocked=blocked, on_end=on_end, bytes_max=RESULT_BYTES_MAX, paced=True)
         self._limit = _ReadLimit(self, RESULT_BYTES_PER_S)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._limit.count(len(data))
         super().data_received(data)
@@ -92,10 +94,12 @@ class ExportConnection(ServerConnection):
         )
         self._limit = _ReadLimit(self, REQUEST_BYTES_PER_S)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._limit.count(len(data))
         super().data_received(data)
 
+    @override
     def frame_received(self, frame: Frame) -> None:
         """See ServerConnection.frame_received. No method takes an upload, so none is buffered."""
         if isinstance(frame, Request) and frame.upload:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from functools import cache
 from string import Formatter
-from typing import Any
+from typing import Any, override
 
 from node.observability.diagnosis.cases import Case, Remedy
 from raftstate.model.proxy.observations import FailureStreak
@@ -226,6 +226,7 @@ class Finding:
 
 
 class _Templates(Formatter):
+    @override
     def convert_field(self, value: Any, conversion: str | None) -> Any:
         if conversion == "q":
             return shlex.quote(value) if isinstance(value, str) else shlex.join(value)

@@ -4,7 +4,7 @@ import errno
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -127,6 +127,7 @@ class AutoPortSockets(SocketStore):
         )
         self._choice = choice
 
+    @override
     def bind(
         self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
     ) -> socket.socket:

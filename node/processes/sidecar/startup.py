@@ -2,7 +2,7 @@
 
 import math
 import time
-from typing import Any, Unpack
+from typing import Any, Unpack, override
 
 import msgspec
 
@@ -50,6 +50,7 @@ class RetryingApi(ApiClient):
         super().__init__(address, wait_s, token, tls, **options)
         self.retry_for_s = retry_for_s
 
+    @override
     def _settings(self) -> dict[str, Any]:
         return super()._settings() | {"retry_for_s": self.retry_for_s}
 
@@ -64,6 +65,7 @@ class RetryingApi(ApiClient):
         client.retry_for_s = retry_for_s
         return client
 
+    @override
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
     ) -> Response[Any]:

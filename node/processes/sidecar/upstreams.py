@@ -7,7 +7,7 @@ name of one of the service's ports.
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, override
 
 from raftstate.model.rows.ports import port_name_problem
 from raftstate.model.values.address import LOOPBACK, host_port, partition_address
@@ -64,6 +64,7 @@ class UpstreamSpec:
             **({"Config": self.config} if self.config else {}),
         }
 
+    @override
     def __str__(self) -> str:
         text = self.name
         if self.service:

@@ -3,6 +3,7 @@
 import logging
 import os
 import ssl
+from typing import override
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import PkiError
@@ -22,6 +23,7 @@ class AlertingTls(ssl.SSLObject):
 
     _failure: ssl.SSLError | None = None
 
+    @override
     def do_handshake(self) -> None:
         """Continue the handshake. Raises SSLError."""
         if self._failure is not None:

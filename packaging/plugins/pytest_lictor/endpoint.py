@@ -5,7 +5,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPMessage
 from json import dumps, loads
-from typing import Any
+from typing import Any, override
 
 Observer = Callable[[str, str], Callable[[int | None], None]]
 """It is told a request's method and path. It returns a function that takes the status, or None without a response."""
@@ -45,6 +45,7 @@ class Endpoint:
         host, _, port = address.rpartition(":")
         return cls(host.strip("[]"), int(port), default_headers or {})
 
+    @override
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

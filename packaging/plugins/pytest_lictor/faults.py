@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import Self
+from typing import Self, override
 
 from pytest_lictor.endpoint import Observer, unobserved
 from pytest_lictor.program import MeshError, Program
@@ -17,6 +17,7 @@ class Fault:
         self.description = description
         self._undo = undo
 
+    @override
     def __repr__(self) -> str:
         return f"<Fault: {self.description}>"
 

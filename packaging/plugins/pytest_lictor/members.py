@@ -3,7 +3,7 @@
 import shlex
 import subprocess
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, override
 
 from pytest_lictor.endpoint import Endpoint, Response
 from pytest_lictor.faults import Fault, Faults
@@ -23,9 +23,11 @@ class Member:
         self._faults = faults
         self._processes = processes
 
+    @override
     def __str__(self) -> str:
         return self.name
 
+    @override
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
 
@@ -80,18 +82,22 @@ class Node(Member):
         self.api = Endpoint.parse(status["http"], {"X-Consul-Token": token} if token else {})
         """Its HTTP API."""
 
+    @override
     def kill(self, *, host: bool = False) -> Fault:
         """Kill its agent with SIGKILL. With ``host``, also kill the sidecars, gateways and apps on it."""
         return self._faults.signal("kill", self._processes, host=host)
 
+    @override
     def stop(self, *, host: bool = False) -> Fault:
         """Stop its agent gracefully, or with ``host`` everything on it."""
         return self._faults.signal("stop", self._processes, host=host)
 
+    @override
     def pause(self, *, host: bool = False) -> Fault:
         """Freeze its agent with SIGSTOP, or with ``host`` everything on it."""
         return self._faults.signal("pause", self._processes, host=host)
 
+    @override
     def partition(self, *, host: bool = False) -> Fault:
         """Cut its agent off from the nodes that are not partitioned. The test can still reach it.
 

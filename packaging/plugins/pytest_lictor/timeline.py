@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from itertools import groupby
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 _ERRORS_SHOWN = 5
 
@@ -27,6 +27,7 @@ class Timeline:
     def clear(self) -> None:
         self._events.clear()
 
+    @override
     def __str__(self) -> str:
         """List the events. The failed calls between two others are counted by their error."""
         events = list(self._events)

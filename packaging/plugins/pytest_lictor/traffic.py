@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol, Self
+from typing import Protocol, Self, override
 from urllib.parse import urlsplit
 
 from pytest_lictor.background import BackgroundLoop
@@ -113,6 +113,7 @@ class Traffic:
             threading.Thread(target=self._run, args=(n, n / rate), daemon=True) for n in range(concurrency)
         ]
 
+    @override
     def __repr__(self) -> str:
         return f"<Traffic: {len(self._calls)} calls, {sum(bool(call.error) for call in self._calls)} failed>"
 

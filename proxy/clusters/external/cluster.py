@@ -4,6 +4,7 @@ import asyncio
 from collections import ChainMap
 from functools import partial
 from time import monotonic
+from typing import override
 
 from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.clusters.cluster import Cluster
@@ -42,6 +43,7 @@ class ExternalCluster(Cluster):
         """The ``Host`` header for each endpoint, cached until ``_spec`` changes."""
         self._closed = False
 
+    @override
     def authority(self, instance: Instance) -> bytes:
         spec, key = self._connector.spec, instance.key
         if spec is not self._spec or len(self._authorities) > len(spec.endpoints) + SELECTED_MAX:
@@ -50,9 +52,11 @@ class ExternalCluster(Cluster):
             self._authorities[key] = authority(spec, key.address, key.port)
         return self._authorities[key]
 
+    @override
     def scheme(self) -> bytes:
         return b"" if self._connector.tls is None else b"https"
 
+    @override
     def count(self, name: str, reason: str = "") -> None:
         self._metrics.count(name, 1, upstream=self.name, source="", destination=self.name)
 
@@ -86,6 +90,7 @@ class ExternalCluster(Cluster):
         self._connector.require_allowed(caller, instance)
         self._keep_spare(*await self._open(instance))
 
+    @override
     async def connect(self, instance: Instance, *, http2: bool = False) -> ExternalChannel:
         for channel, (key, _) in self._spares.items():
             if key == instance.key and _is_usable(channel):

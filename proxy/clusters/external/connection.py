@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from typing import Any, cast
+from typing import Any, cast, override
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.external.host import ConnectedSocket
@@ -77,6 +77,7 @@ class PendingConnection(TransportProtocol):
 
     # TransportProtocol
 
+    @override
     def connection_made(self, transport: Any) -> None:
         app = self._app
         transport.set_protocol(app)

@@ -1,6 +1,7 @@
 """The settings of a forward proxy: its address, its credentials and the hosts that bypass it. Pure."""
 
 from dataclasses import dataclass, field
+from typing import override
 from urllib.parse import unquote, urlsplit
 
 from proxy.net.no_proxy import LOOPBACK, parse_no_proxy
@@ -22,6 +23,7 @@ class ForwardProxy:
     credentials_file: str = ""
     """A file with ``USER:PASSWORD``, which takes precedence over ``credentials``."""
 
+    @override
     def __str__(self) -> str:
         return host_port(self.host, self.port)
 

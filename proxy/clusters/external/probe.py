@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Mapping, Sequence
+from typing import override
 
 from proxy.clusters.external.host import Host
 from proxy.clusters.external.origination import TlsOrigination
@@ -104,11 +105,13 @@ class _ProbeProtocol(TransportProtocol):
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done when the server has closed the connection, with the TLS error if there is one."""
 
+    @override
     def eof_received(self) -> bool:
         if not self.ended.done():
             self.ended.set_result(None)
         return False
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         if self.ended.done():
             return

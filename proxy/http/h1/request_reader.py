@@ -6,6 +6,7 @@ response. Subclasses handle the active request.
 
 import logging
 from collections import deque
+from typing import override
 
 from proxy.channels.socket_channel import close_gracefully
 from proxy.http.client import Client
@@ -108,16 +109,19 @@ class RequestReader(ChannelProtocol):
         """Abort both connections, with everything in flight."""
         raise NotImplementedError
 
+    @override
     def pause_reading(self) -> None:
         """Handle backpressure from the client."""
         raise NotImplementedError
 
+    @override
     def resume_reading(self) -> None:
         """Handle the end of backpressure from the client."""
         raise NotImplementedError
 
     # Channel: called by the client's connection
 
+    @override
     def write(self, data: Data) -> None:
         """Receive request bytes."""
         if self._done:

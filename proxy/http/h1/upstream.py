@@ -4,7 +4,7 @@ It validates the responses, with :mod:`proxy.http.h1.scanner` or else llhttp, an
 understands.
 """
 
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
@@ -223,6 +223,7 @@ class UpstreamConnection(ChannelProtocol):
 
     # Channel: called by the server's connection
 
+    @override
     def write(self, data: Data) -> None:
         """Receive response bytes."""
         if self.lost:
@@ -383,9 +384,11 @@ class UpstreamConnection(ChannelProtocol):
         """Handle the loss of the connection."""
         self._fail(error)
 
+    @override
     def pause_reading(self) -> None:
         self._owner.server_backpressure(self, True)
 
+    @override
     def resume_reading(self) -> None:
         self._owner.server_backpressure(self, False)
 

@@ -4,7 +4,7 @@ HTTP/1.1 responses arrive one by one, each on its own connection. With batching,
 in one TLS record and one system call.
 """
 
-from typing import Final
+from typing import Final, override
 
 from proxy.http.h2.exchange import ExchangeOwner
 from proxy.net.poller import Poller
@@ -35,6 +35,7 @@ class BatchFlusher(TransportProtocol):
         if self._buffered > BUFFERED_BYTES_MAX:
             self.flush()
 
+    @override
     def flush(self) -> None:
         owners, self._connections, self._buffered = self._connections, set(), 0
         for owner in owners:

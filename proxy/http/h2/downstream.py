@@ -5,7 +5,7 @@
 
 import logging
 from time import monotonic
-from typing import Final
+from typing import Final, override
 
 from h2.errors import ErrorCodes
 
@@ -351,6 +351,7 @@ class Http2Connection(StreamRelay):
 
     # Closing
 
+    @override
     def flush(self) -> None:
         super().flush()
         if not self._exchanges and not self._done:

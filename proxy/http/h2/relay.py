@@ -5,7 +5,7 @@ flow-control window in each direction.
 """
 
 from time import monotonic
-from typing import Final
+from typing import Final, override
 
 from h2.errors import ErrorCodes
 
@@ -256,6 +256,7 @@ class StreamRelay(ExchangeOwner):
 
     # ExchangeOwner
 
+    @override
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         if status >= 200:
             exchange.status = status
@@ -281,6 +282,7 @@ class StreamRelay(ExchangeOwner):
         if end:
             self._response_sent(exchange)
 
+    @override
     def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         size = len(data)
         exchange.response_bytes += size
@@ -308,6 +310,7 @@ class StreamRelay(ExchangeOwner):
             exchange.waiting_bytes += size
             self._pump_to_client(exchange)
 
+    @override
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
         exchange.grpc_status = trailers.grpc_status
         if exchange.to_client or exchange.response_transform is not None:
@@ -318,9 +321,11 @@ class StreamRelay(ExchangeOwner):
             self._endpoint.send_trailers(exchange.client_stream_id, trailers)
             self._response_sent(exchange)
 
+    @override
     def server_writable(self, exchange: StreamExchange) -> None:
         self._pump_to_server(exchange)
 
+    @override
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         if exchange.response_received:
             # The server does not want the rest of the request, but its response still goes to the client.
@@ -337,6 +342,7 @@ class StreamRelay(ExchangeOwner):
         self._endpoint.reset(exchange.client_stream_id, code)
         self._remove(exchange)
 
+    @override
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self.now = monotonic()
         if exchange.response_received:
@@ -371,6 +377,7 @@ class StreamRelay(ExchangeOwner):
         exchange.waiting_bytes += trailers.size
         self._pump_to_client(exchange)
 
+    @override
     def flush(self) -> None:
         self._flush_servers()
         self._endpoint.flush()

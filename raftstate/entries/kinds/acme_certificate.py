@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection
+from typing import override
 
 import msgspec
 
@@ -61,6 +62,7 @@ class AcmeEntry(StatusEntry, frozen=True):
         """The distinct hosts, in lower case."""
         return tuple(dict.fromkeys(host.lower() for host in self.hosts))
 
+    @override
     def input_problems(self) -> Problems:
         if not self.hosts:
             yield "Hosts", "must not be empty: list the hostnames that the certificate is for"

@@ -1,6 +1,7 @@
 """``DNS`` of an ``acme-certificate``: how the records of DNS-01 challenges are published."""
 
 import re
+from typing import override
 from urllib.parse import urlsplit
 
 import msgspec
@@ -30,6 +31,7 @@ class DynamicUpdate(Schema, frozen=True):
             raise ValueError(self.server)
         return url.hostname, url.port or 53
 
+    @override
     def input_problems(self) -> Problems:
         try:
             _ = self.endpoint
@@ -50,6 +52,7 @@ class DnsSettings(Schema, frozen=True):
     propagation_seconds: int = 30
     """How long all name servers of the zone may take to serve a new record."""
 
+    @override
     def input_problems(self) -> Problems:
         if not 0 <= self.propagation_seconds <= 3600:
             yield "PropagationSeconds", "must be between 0 and 3600"

@@ -1,5 +1,6 @@
 """``api-gateway``: the listeners on which a gateway accepts ingress traffic."""
 
+import typing
 from typing import Any, ClassVar
 
 import msgspec
@@ -40,6 +41,7 @@ class CertificateRef(NamespacedSchema, frozen=True):
 
     required_fields = ("Name",)
 
+    @typing.override
     def problems(self) -> Problems:
         if self.kind not in CERTIFICATE_KINDS:
             yield "Kind", f"{self.kind!r} is not one of {', '.join(CERTIFICATE_KINDS)}"
@@ -60,6 +62,7 @@ class GatewayTls(Schema, frozen=True):
 
     sds_advice: ClassVar[str] = "SDS is not supported: list the certificates in TLS.Certificates of each listener"
 
+    @typing.override
     def input_problems(self) -> Problems:
         if self.sds:
             yield "SDS", self.sds_advice
@@ -93,6 +96,7 @@ class ListenerTls(Schema, frozen=True):
         """Whether TLS is relayed to the service instead of being terminated."""
         return self.mode.lower() == "passthrough"
 
+    @typing.override
     def problems(self) -> Problems:
         if self.mode.lower() not in ("", "terminate", "passthrough"):
             yield "Mode", f"{self.mode!r} is neither terminate nor passthrough"
@@ -104,6 +108,7 @@ class ListenerTls(Schema, frozen=True):
             if version not in TLS_VERSIONS:
                 yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
 
+    @typing.override
     def input_problems(self) -> Problems:
         if self.sds:
             yield "SDS", "SDS is not supported: list the certificates in Certificates"
@@ -134,6 +139,7 @@ class ProxyProtocol(Schema, frozen=True):
     send: str = ""
     """The PROXY protocol version to send to the service."""
 
+    @typing.override
     def problems(self) -> Problems:
         if self.send not in ("", "v1", "v2"):
             yield "Send", f"{self.send!r} is neither v1 nor v2"
@@ -200,6 +206,7 @@ class Listener(Schema, frozen=True):
         )
         return replace(self, tls=tls)
 
+    @typing.override
     def problems(self) -> Problems:
         if "/" in self.name:
             yield "Name", f"{self.name!r} must not contain a slash"
@@ -225,6 +232,7 @@ class Listener(Schema, frozen=True):
         if self.proxy_protocol is not None and self.proxy_protocol.send:
             yield "ProxyProtocol.Send", "requires Protocol tcp: HTTP services get the address in X-Forwarded-For"
 
+    @typing.override
     def input_problems(self) -> Problems:
         for field, value in (("Default", self.default), ("Override", self.override)):
             if value is not None and value.jwt is not None and self.protocol == "tcp":
@@ -247,6 +255,7 @@ class GatewayEntry(StatusEntry, frozen=True):
         tls = msgspec.convert(self.tls, GatewayTls)
         return tuple(listener.inheriting(tls) for listener in self.listeners)
 
+    @typing.override
     def problems(self) -> Problems:
         yield from count_problems(self.listeners, "Listeners")
         for number in duplicate_indexes(item.name for item in self.listeners):

@@ -1,5 +1,7 @@
 """``inline-certificate`` and ``file-system-certificate``: the certificates that gateway listeners serve."""
 
+from typing import override
+
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, Problems
 
@@ -21,6 +23,7 @@ class CertificateEntry(Entry, frozen=True):
 class InlineEntry(CertificateEntry, frozen=True):
     """``inline-certificate``"""
 
+    @override
     def input_problems(self) -> Problems:
         if _CERTIFICATE_MARKER not in self.certificate:
             yield "Certificate", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
@@ -31,6 +34,7 @@ class InlineEntry(CertificateEntry, frozen=True):
 class FilesEntry(CertificateEntry, frozen=True):
     """``file-system-certificate``"""
 
+    @override
     def input_problems(self) -> Problems:
         for field, path in (("Certificate", self.certificate), ("PrivateKey", self.private_key)):
             if "-----BEGIN" in path:

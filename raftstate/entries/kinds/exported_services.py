@@ -1,5 +1,7 @@
 """``exported-services``: the services that each peer may discover and call."""
 
+from typing import override
+
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.model.rows.peering import ROUTING_FIELD, peer_name_problem
@@ -15,6 +17,7 @@ class Consumer(Schema, frozen=True):
     partition: str = ""
     sameness_group: str = ""
 
+    @override
     def problems(self) -> Problems:
         if self.partition:
             yield "Partition", "admin partitions are not supported: export the service to a Peer"
@@ -36,6 +39,7 @@ class Export(NamespacedSchema, frozen=True):
     required_fields = ("Name",)
     accepts_all_namespaces = True
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.consumers, "Consumers")
         if not self.consumers:
@@ -49,6 +53,7 @@ class ExportedServicesEntry(Entry, frozen=True):
 
     services: tuple[Export, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.services, "Services")
 

@@ -1,7 +1,7 @@
 """``http-route``: routes requests from gateway listeners to services."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -54,6 +54,7 @@ class Parent(NamespacedSchema, frozen=True):
         """Whether the route is attached to the gateway's listener with this name and port."""
         return self.section_name in ("", listener) and self.port in (0, port)
 
+    @override
     def problems(self) -> Problems:
         if not 0 <= self.port < 65536:
             yield "Port", f"{self.port} is not a valid port"
@@ -98,6 +99,7 @@ class RouteMatch(Schema, frozen=True):
         """The condition on the path. By default every path matches."""
         return self.path if self.path is not None and self.path.match else ANY_PATH
 
+    @override
     def problems(self) -> Problems:
         if self.method and self.method.upper() not in METHODS:
             yield "Method", f"{self.method!r} is not an HTTP method"
@@ -109,6 +111,7 @@ class RouteMatch(Schema, frozen=True):
         for position, query in enumerate(self.query):
             yield from query.validate(QUERY_MATCHES, f"Query[{position}]")
 
+    @override
     def input_problems(self) -> Problems:
         matchers = [("Path", self.paths)]
         matchers += [(f"Headers[{number}]", header) for number, header in enumerate(self.headers)]
@@ -125,6 +128,7 @@ class Rewrite(Schema, frozen=True):
     """A string, which is Consul's form, replaces the matched path or prefix."""
     hostname: str = ""
 
+    @override
     def problems(self) -> Problems:
         if isinstance(self.path, str):
             yield from rewrite_path_problems(self.path, "Path")
@@ -142,9 +146,11 @@ class RetryFilter(Schema, frozen=True):
     retry_on_connection_failure: bool = False
     backoff: Duration = 0
 
+    @override
     def problems(self) -> Problems:
         return retry_problems(self)
 
+    @override
     def input_problems(self) -> Problems:
         warn_about_idle_retries(self)
         return iter(())
@@ -157,6 +163,7 @@ class TimeoutFilter(Schema, frozen=True):
     idle_timeout: Duration = 0
     backend_request_timeout: Duration = 0
 
+    @override
     def input_problems(self) -> Problems:
         if 0 < parse_duration_s(self.request_timeout) < parse_duration_s(self.backend_request_timeout):
             yield "BackendRequestTimeout", "limits one attempt, so it must not be longer than RequestTimeout"
@@ -180,6 +187,7 @@ class Filters(Schema, frozen=True):
     cors: Cors | None = msgspec.field(default=None, name="CORS")
     request_mirror: tuple[RequestMirror, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         if self.skip_default_jwt and self.jwt is not None:
             yield "SkipDefaultJWT", "cannot be combined with JWT, which already replaces the listener's default"
@@ -215,6 +223,7 @@ class BackendSchema(NamespacedSchema, frozen=True):
         """Its `GatewayLimits`, as they are stored."""
         raise NotImplementedError
 
+    @override
     def input_problems(self) -> Problems:
         warn_if_invalid(self.limit_fields, f"the limits of {self.name[:80]!r}")
         if self.port and (problem := port_name_problem(self.port)):
@@ -243,9 +252,11 @@ class RouteService(BackendSchema, frozen=True):
     required_fields = ("Name",)
 
     @property
+    @override
     def limit_fields(self) -> Mapping[str, Any] | None:
         return self.limits
 
+    @override
     def problems(self) -> Problems:
         if self.weight < 0:
             yield "Weight", f"{self.weight} must not be negative"
@@ -263,11 +274,13 @@ class Rule(Schema, frozen=True):
     services: tuple[RouteService, ...] = ()
     name: str = ""
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.services, "Services")
         if self.filters is not None and self.filters.request_redirect is not None and self.services:
             yield "Services", "a rule can have either Services or a RequestRedirect, not both"
 
+    @override
     def input_problems(self) -> Problems:
         service_filters = [(f"Services[{n}].Filters", service.filters) for n, service in enumerate(self.services)]
         kinds = {match.paths.match for match in self.matches}
@@ -314,6 +327,7 @@ class HttpRouteEntry(StatusEntry, frozen=True):
     parents: tuple[Parent, ...] = ()
     rules: tuple[Rule, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.rules, "Rules")
         for number in duplicate_indexes(rule.name or position for position, rule in enumerate(self.rules)):
@@ -321,6 +335,7 @@ class HttpRouteEntry(StatusEntry, frozen=True):
         for number, name in enumerate(self.hostnames):
             yield from hostname_problems(name, f"Hostnames[{number}]")
 
+    @override
     def input_problems(self) -> Problems:
         if conflict := regex_over_longer_prefix(self, self):
             regex, prefix = conflict

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, override
 
 from raftstate.entries.kinds.api_gateway import GatewayTls, hostname_problems
 from raftstate.entries.kinds.definition import EditorHelp, Kind
@@ -49,6 +49,7 @@ class IngressService(BackendSchema, frozen=True):
     required_fields = ("Name",)
 
     @property
+    @override
     def limit_fields(self) -> Mapping[str, Any] | None:
         fields = {
             "MaxConnections": self.max_connections,
@@ -63,6 +64,7 @@ class IngressService(BackendSchema, frozen=True):
         """``Hosts`` without their ports, which gateways do not match on."""
         return tuple(dict.fromkeys(map(_without_port, self.hosts)))
 
+    @override
     def problems(self) -> Problems:
         for position, host in enumerate(self.hosts):
             if any(hostname_problems(_without_port(host).replace("_", "a"), "")):
@@ -78,6 +80,7 @@ class IngressListener(Schema, frozen=True):
     tls: IngressTls | None = None
     services: tuple[IngressService, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         if not 0 < self.port < 65536:
             yield "Port", f"{self.port} is not a valid port"
@@ -122,11 +125,13 @@ class IngressEntry(Entry, frozen=True):
     tls: IngressTls | None = None
     defaults: dict[str, Any] | None = None
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.listeners, "Listeners")
         for number in duplicate_indexes(listener.port for listener in self.listeners):
             yield f"Listeners[{number}].Port", f"{self.listeners[number].port} is the port of an earlier listener"
 
+    @override
     def input_problems(self) -> Problems:
         for number, listener in enumerate(self.listeners):
             for position, service in enumerate(listener.services):

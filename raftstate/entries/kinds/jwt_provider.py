@@ -7,7 +7,7 @@ import base64
 import binascii
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, override
 from urllib.parse import urlsplit
 
 import msgspec
@@ -41,10 +41,12 @@ class LocalKeys(Schema, frozen=True):
     jwks: str = msgspec.field(default="", name="JWKS")
     filename: str = ""
 
+    @override
     def problems(self) -> Problems:
         if bool(self.jwks) == bool(self.filename):
             yield "", "must have either JWKS or Filename"
 
+    @override
     def input_problems(self) -> Problems:
         if self.filename and not self.filename.startswith("/"):
             yield "Filename", "must be an absolute path, which is read on the host of each sidecar that needs it"
@@ -75,6 +77,7 @@ class RetryPolicy(Schema, frozen=True):
     num_retries: int = 0
     retry_policy_back_off: Backoff | None = None
 
+    @override
     def problems(self) -> Problems:
         if not 0 <= self.num_retries <= 100:
             yield "NumRetries", f"{self.num_retries} is not between 0 and 100"
@@ -90,6 +93,7 @@ class TrustedCa(Schema, frozen=True):
 
     unsupported_fields = {"EnvironmentVariable": ("is not supported: use InlineString or Filename", ())}
 
+    @override
     def input_problems(self) -> Problems:
         if sum(map(bool, (self.filename, self.inline_string, self.inline_bytes))) != 1:
             yield "", "must have exactly one of InlineString, InlineBytes and Filename"
@@ -113,6 +117,7 @@ class KeyServer(Schema, frozen=True):
     tls_certificates: TlsCertificates | None = None
     connect_timeout: Duration = 0
 
+    @override
     def input_problems(self) -> Problems:
         if self.discovery_type and self.discovery_type not in DISCOVERY_TYPES:
             yield (
@@ -135,6 +140,7 @@ class RemoteKeys(Schema, frozen=True):
     retry_policy: RetryPolicy | None = None
     jwks_cluster: KeyServer | None = msgspec.field(default=None, name="JWKSCluster")
 
+    @override
     def problems(self) -> Problems:
         if self.uri and not _is_url(self.uri):
             yield "URI", "must be a URL such as https://login.example.com/keys, without credentials"
@@ -177,6 +183,7 @@ class ProviderEntry(Entry, frozen=True):
         """Whether the JWKS endpoint is found through the issuer."""
         return self.key_source.remote is not None and not self.key_source.remote.uri
 
+    @override
     def problems(self) -> Problems:
         if (self.key_source.local is None) == (self.key_source.remote is None):
             yield "JSONWebKeySet", "must have either Local or Remote"
@@ -195,6 +202,7 @@ class ProviderEntry(Entry, frozen=True):
         if self.clock_skew_seconds < 0:
             yield "ClockSkewSeconds", "must not be negative"
 
+    @override
     def input_problems(self) -> Problems:
         for number, location in enumerate(self.locations):
             if location.header is not None:

@@ -5,7 +5,7 @@ only values that match the sidecars' fixed behavior are accepted.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -41,6 +41,7 @@ class DirectionalTls(Schema, frozen=True):
         "CipherSuites": (f"{_TLS}, whose cipher suites are not configurable", ()),
     }
 
+    @override
     def input_problems(self) -> Problems:
         for name in self.ecdh_curves:
             if name not in CURVES:
@@ -62,6 +63,7 @@ class Tls(Schema, frozen=True):
         outgoing = self.outgoing.ecdh_curves if self.outgoing is not None else ()
         return EcdhCurves(tuple(dict.fromkeys(incoming)), tuple(dict.fromkeys(outgoing)))
 
+    @override
     def input_problems(self) -> Problems:
         curves = self.curves
         if set(curves.incoming or COMMON_DEFAULTS) & set(curves.outgoing or COMMON_DEFAULTS):
@@ -80,6 +82,7 @@ class Normalization(Schema, frozen=True):
     path_with_escaped_slashes_action: str = ""
     headers_with_underscores_action: str = ""
 
+    @override
     def input_problems(self) -> Problems:
         for field, value, allowed in (
             (
@@ -132,6 +135,7 @@ class MeshEntry(Entry, frozen=True):
         "ValidateClusters": ("it is specific to Envoy", ()),
     }
 
+    @override
     def input_problems(self) -> Problems:
         for name in self.new_defaults or ():
             if name not in ALL_NAMES:

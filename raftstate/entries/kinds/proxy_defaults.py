@@ -1,7 +1,7 @@
 """``proxy-defaults``: defaults for all services, which each service can override."""
 
 import json
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -34,6 +34,7 @@ class AccessLogs(Schema, frozen=True):
     json_format: str = msgspec.field(default="", name="JSONFormat")
     text_format: str = ""
 
+    @override
     def input_problems(self) -> Problems:
         kind, json_format = self.type or "stdout", self.json_format
         if kind not in ("stdout", "stderr", "file"):
@@ -70,12 +71,14 @@ class GlobalEntry(Entry, frozen=True):
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
     }
 
+    @override
     def problems(self) -> Problems:
         yield from extension_problems(self.envoy_extensions)
         protocol = settings_of(self.config).get("protocol", "")
         if protocol not in ("", *PROTOCOLS):
             yield "Config.protocol", f"{protocol!r} is not one of {', '.join(PROTOCOLS)}"
 
+    @override
     def input_problems(self) -> Problems:
         yield from exposed_problems({"Expose": self.expose})
         yield from tls_mode_problems(self.mutual_tls_mode)

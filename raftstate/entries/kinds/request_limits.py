@@ -4,6 +4,8 @@ The entry is named after the service or gateway, whose instances share each limi
 per-instance limits are in ``RateLimits`` of service-defaults, as in Consul.
 """
 
+from typing import override
+
 from raftstate.entries.http_validation import TOKEN
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.service_router import RequestSelector
@@ -24,6 +26,7 @@ class LimitSchema(RequestSelector, frozen=True):
     header: str = ""
     claim: tuple[str, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         if not PER_SECOND_MIN <= self.requests_per_second <= PER_SECOND_MAX:
             yield "RequestsPerSecond", f"{self.requests_per_second:g} is not between 1/3600 and {PER_SECOND_MAX}"
@@ -46,6 +49,7 @@ class LimitsEntry(Entry, frozen=True):
 
     limits: tuple[LimitSchema, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         if not self.limits:
             yield "Limits", "must not be empty: to remove all limits, delete the entry"

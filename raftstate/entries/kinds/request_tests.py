@@ -3,7 +3,7 @@
 ``Until`` is stored as a timestamp. If the user gives a duration, it is added to the time of the write.
 """
 
-from typing import Any
+from typing import Any, override
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.service_router import RequestSelector
@@ -26,6 +26,7 @@ class FaultSchema(RequestSelector, frozen=True):
     status: int = 0
     callers: tuple[str, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         yield from _percent_problems(self.percent)
         if parse_duration_s(self.delay) > DELAY_S_MAX:
@@ -44,6 +45,7 @@ class ConnectionFaultSchema(Schema, frozen=True):
     callers: tuple[str, ...] = ()
     instances: tuple[str, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         if parse_duration_s(self.delay) > DELAY_S_MAX:
             yield "Delay", f"{self.delay!r} is more than 5 minutes"
@@ -59,6 +61,7 @@ class MirrorSchema(RequestSelector, frozen=True):
     service: str = ""
     percent: float = 100.0
 
+    @override
     def input_problems(self) -> Problems:
         if not self.service or self.service == "*":
             yield "Service", "must name the service that receives the mirrored requests"
@@ -73,6 +76,7 @@ class TestsEntry(Entry, frozen=True):
     mirrors: tuple[MirrorSchema, ...] = ()
     connections: tuple[ConnectionFaultSchema, ...] = ()
 
+    @override
     def input_problems(self) -> Problems:
         try:
             duration_s = _parse_until(self.until, 0.0) if self.until else 0.0

@@ -1,7 +1,7 @@
 """``service-defaults``: a service's protocol, limits and timeouts."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, override
 
 import msgspec
 
@@ -37,6 +37,7 @@ class UpstreamSchema(NamespacedSchema, frozen=True):
 
     unsupported_fields = {"MeshGateway": MESH_GATEWAY, "BalanceOutboundConnections": CONNECTION_BALANCE}
 
+    @override
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
@@ -50,11 +51,13 @@ class UpstreamConfig(Schema, frozen=True):
     defaults: UpstreamSchema | None = None
     overrides: tuple[UpstreamSchema, ...] | None = None
 
+    @override
     def problems(self) -> Problems:
         for number, part in enumerate(self.overrides or ()):
             if not part.name:
                 yield f"Overrides[{number}].Name", "must name the upstream's service"
 
+    @override
     def input_problems(self) -> Problems:
         if self.defaults is not None and self.defaults.name:
             yield "Defaults.Name", "is allowed only in Overrides: Defaults apply to all upstreams"
@@ -68,6 +71,7 @@ class PortDefaults(Schema, frozen=True):
     name: str = ""
     protocol: str = ""
 
+    @override
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
@@ -118,6 +122,7 @@ class DefaultsEntry(_WithProxySettings, frozen=True):
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
 
+    @override
     def problems(self) -> Problems:
         yield from extension_problems(self.envoy_extensions)
         if self.protocol not in ("", *PROTOCOLS):
@@ -128,6 +133,7 @@ class DefaultsEntry(_WithProxySettings, frozen=True):
             if key in NUMBERS and getattr(self, key) < 0:
                 yield field, "must not be negative"
 
+    @override
     def input_problems(self) -> Problems:
         for key, value in (self.meta or {}).items():
             if key.startswith(_LAMBDA) and value == "true":

@@ -7,6 +7,8 @@ apply whatever an older release accepted.
 Source: Consul's page on the service-intentions configuration entry.
 """
 
+from typing import override
+
 import msgspec
 
 from raftstate.entries.http_validation import METHODS, warn_about_duplicate_methods
@@ -27,6 +29,7 @@ class PermissionSchema(Schema, frozen=True):
     http: HTTPMatch | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
+    @override
     def input_problems(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
         if self.http is None or self.http == HTTPMatch():
@@ -63,6 +66,7 @@ class SourceSchema(NamespacedSchema, frozen=True):
 
     unsupported_fields = {"SamenessGroup": (NO_SAMENESS_GROUPS, ())}
 
+    @override
     def input_problems(self) -> Problems:
         if not self.name:
             yield "Name", "must not be empty"
@@ -83,6 +87,7 @@ class IntentionsEntry(Entry, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     hash: int = 0
 
+    @override
     def input_problems(self) -> Problems:
         if not self.sources and self.jwt is None:
             yield "Sources", "must not be empty: to remove all intentions of the service, delete the entry"

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -22,6 +22,7 @@ class Subset(Schema, frozen=True):
     filter: str = ""
     only_passing: bool = False
 
+    @override
     def input_problems(self) -> Problems:
         try:
             compile_filter(self.filter or "Service is not empty")
@@ -38,6 +39,7 @@ class Redirect(NamespacedSchema, frozen=True):
     peer: str = ""
     sameness_group: str = ""
 
+    @override
     def problems(self) -> Problems:
         if self.sameness_group:
             yield "SamenessGroup", NO_SAMENESS_GROUPS
@@ -45,6 +47,7 @@ class Redirect(NamespacedSchema, frozen=True):
             if self.peer and value:
                 yield field, "cannot be combined with Peer"
 
+    @override
     def input_problems(self) -> Problems:
         for field, name in (("Datacenter", self.datacenter), ("Peer", self.peer)):
             if problem := cluster_name_problem(name):
@@ -63,6 +66,7 @@ class Failover(NamespacedSchema, frozen=True):
 
     unsupported_fields = {"Policy": ("failover always follows the order of the targets", ("sequential",))}
 
+    @override
     def problems(self) -> Problems:
         if self.sameness_group:
             yield "SamenessGroup", NO_SAMENESS_GROUPS
@@ -72,6 +76,7 @@ class Failover(NamespacedSchema, frozen=True):
             yield "", "is empty: set Service, ServiceSubset or Targets"
         yield from count_problems(self.targets, "Targets")
 
+    @override
     def input_problems(self) -> Problems:
         for problem in filter(None, map(cluster_name_problem, self.datacenters or ())):
             yield "Datacenters", problem
@@ -84,6 +89,7 @@ class CookieConfig(Schema, frozen=True):
     ttl: Duration = 0
     path: str = ""
 
+    @override
     def problems(self) -> Problems:
         if self.session and self.ttl:
             yield "", "a session cookie cannot have a TTL"
@@ -100,6 +106,7 @@ class HashPolicySchema(Schema, frozen=True):
     source_ip: bool = msgspec.field(default=False, name="SourceIP")
     terminal: bool = False
 
+    @override
     def problems(self) -> Problems:
         if self.source_ip:
             if self.field or self.field_value:
@@ -134,6 +141,7 @@ class LoadBalancer(Schema, frozen=True):
     least_request_config: LeastRequestConfig | None = None
     hash_policies: tuple[HashPolicySchema, ...] | None = None
 
+    @override
     def problems(self) -> Problems:
         if self.policy not in ("", *POLICIES):
             yield "Policy", f"{self.policy!r} is not one of {', '.join(POLICIES)}"
@@ -165,6 +173,7 @@ class ResolverEntry(Entry, frozen=True):
 
     unsupported_fields = {"PrioritizeByLocality": (NO_LOCALITY, ("failover", "none"))}
 
+    @override
     def problems(self) -> Problems:
         subsets = self.subsets or {}
         yield from count_problems(subsets, "Subsets")

@@ -1,5 +1,7 @@
 """``service-router``: routes HTTP requests to services by path, method, header and query."""
 
+from typing import override
+
 from raftstate.entries.http_validation import (
     retry_problems,
     rewrite_path_problems,
@@ -46,10 +48,12 @@ class Destination(NamespacedSchema, frozen=True):
     allows_negative_durations = True
     """A negative timeout turns it off, whereas 0 inherits it. Source: Consul's reference of ``service-router``."""
 
+    @override
     def problems(self) -> Problems:
         yield from rewrite_path_problems(self.prefix_rewrite, "PrefixRewrite")
         yield from retry_problems(self)
 
+    @override
     def input_problems(self) -> Problems:
         warn_about_idle_retries(self)
         return iter(())
@@ -60,6 +64,7 @@ class RouteSchema(RequestSelector, frozen=True):
 
     destination: Destination | None = None
 
+    @override
     def problems(self) -> Problems:
         rewrites = self.destination is not None and self.destination.prefix_rewrite
         if rewrites and not (self.http.path_exact or self.http.path_prefix):
@@ -71,6 +76,7 @@ class RouterEntry(Entry, frozen=True):
 
     routes: tuple[RouteSchema, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         return count_problems(self.routes, "Routes")
 

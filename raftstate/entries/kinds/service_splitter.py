@@ -1,5 +1,7 @@
 """``service-splitter``: splits a service's traffic by weight."""
 
+from typing import override
+
 import msgspec
 
 from raftstate.entries.http_validation import TOKEN
@@ -29,6 +31,7 @@ class SplitSchema(NamespacedSchema, frozen=True):
         """Whether ``RequestHeaders`` or ``ResponseHeaders`` is present."""
         return self.request_headers is not None or self.response_headers is not None
 
+    @override
     def problems(self) -> Problems:
         if not 0 <= self.weight <= 100 or 0 < self.weight < 0.01:
             yield "Weight", f"{self.weight:g} must be 0, or 0.01 to 100"
@@ -41,6 +44,7 @@ class StickySchema(Schema, frozen=True):
     header: str = ""
     source_ip: bool = msgspec.field(default=False, name="SourceIP")
 
+    @override
     def problems(self) -> Problems:
         if sum(map(bool, (self.cookie, self.header, self.source_ip))) != 1:
             yield "", "set exactly one of Cookie, Header and SourceIP"
@@ -55,6 +59,7 @@ class SplitterEntry(Entry, frozen=True):
     splits: tuple[SplitSchema, ...] = ()
     sticky: StickySchema | None = None
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.splits, "Splits")
         if not self.splits:

@@ -1,7 +1,7 @@
 """``tcp-route``: routes connections from a gateway listener to a service."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, override
 
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.kinds.http_route import BackendSchema, Parent
@@ -21,6 +21,7 @@ class TcpService(BackendSchema, frozen=True):
     required_fields = ("Name",)
 
     @property
+    @override
     def limit_fields(self) -> Mapping[str, Any] | None:
         return self.limits
 
@@ -31,6 +32,7 @@ class TcpRouteEntry(StatusEntry, frozen=True):
     parents: tuple[Parent, ...] = ()
     services: tuple[TcpService, ...] = ()
 
+    @override
     def problems(self) -> Problems:
         if len(self.services) > 1:
             yield "Services", "a tcp-route can have only one service"

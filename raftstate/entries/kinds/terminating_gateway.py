@@ -1,6 +1,6 @@
 """``terminating-gateway``: the external services that an egress gateway forwards to."""
 
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -28,10 +28,12 @@ class LinkedService(NamespacedSchema, frozen=True):
 
     required_fields = ("Name",)
 
+    @override
     def problems(self) -> Problems:
         if bool(self.cert_file) != bool(self.key_file):
             yield "KeyFile" if self.cert_file else "CertFile", "a client certificate needs both CertFile and KeyFile"
 
+    @override
     def input_problems(self) -> Problems:
         try:
             clean_host(self.sni)
@@ -47,6 +49,7 @@ class TerminatingEntry(Entry, frozen=True):
 
     unsupported_fields = {"CredentialInjection": _NO_CREDENTIALS}
 
+    @override
     def problems(self) -> Problems:
         yield from count_problems(self.services, "Services")
         services = self.services or ()

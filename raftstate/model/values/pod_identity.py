@@ -7,7 +7,7 @@ used, because stored intentions and issued certificates have these names.
 import hashlib
 import re
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 IDENTITY_PREFIX = "k8s_"
 IDENTITY_CHARS_MAX = 200
@@ -29,6 +29,7 @@ class Account(NamedTuple):
     namespace: str
     name: str
 
+    @override
     def __str__(self) -> str:
         return f"{self.namespace}/{self.name}"
 

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable
 from ipaddress import ip_address
+from typing import override
 
 from raftstate.model.proxy.transparent import extra_address_problem
 from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, Scope
@@ -46,6 +47,7 @@ class KubernetesServices(Table[ServiceKey, KubernetesService]):
         self.by_mesh_name: dict[str, dict[ServiceKey, KubernetesService]] = {}
         self.by_address: dict[str, dict[ServiceKey, KubernetesService]] = {}
 
+    @override
     def groups(self, row: KubernetesService) -> Iterable[Group[ServiceKey, KubernetesService]]:
         yield self.by_node, SYNC_PREFIX + row.cluster
         keys = tuple(sorted(row.selector))
@@ -53,6 +55,7 @@ class KubernetesServices(Table[ServiceKey, KubernetesService]):
         yield self.by_mesh_name, row.mesh_name
         yield from ((self.by_address, address) for address in row.addresses)
 
+    @override
     def reindex(self, key: ServiceKey, old: KubernetesService | None, new: KubernetesService | None) -> None:
         super().reindex(key, old, new)
         for row, change in ((old, -1), (new, 1)):
@@ -77,6 +80,7 @@ class KubernetesPods(Table[InstanceKey, KubernetesPod]):
         self.by_address: dict[str, dict[InstanceKey, KubernetesPod]] = {}
         self.by_label: dict[tuple[Scope, tuple[str, str]], dict[InstanceKey, KubernetesPod]] = {}
 
+    @override
     def groups(self, row: KubernetesPod) -> Iterable[Group[InstanceKey, KubernetesPod]]:
         yield self.by_node, row.node
         yield from ((self.by_address, address) for address in row.addresses)

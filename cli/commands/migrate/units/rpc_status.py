@@ -5,6 +5,7 @@ Servers beside Consul have no HTTP port, so this uses the RPC port and the host'
 
 import asyncio
 from contextlib import closing
+from typing import override
 
 import msgspec
 
@@ -36,6 +37,7 @@ class RpcStatus(StatusSource):
         servers = load_config(self._files.config).servers()
         return [RpcStatus(self._files, self._node, self._token, server.name) for server in servers]
 
+    @override
     def status(self) -> MigrationStatus:
         if not has_joined(self._files, self._node):
             raise NotJoined("this host has not joined Lictor's cluster")

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, override
 
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.api.http.requests.context import Context, LocalReads
@@ -26,10 +26,12 @@ class FilteredContext(Context):
             self.backend = FilteredBackend(ctx.unfiltered, reader)
 
     @cached_property
+    @override
     def local(self) -> LocalReads:  # type: ignore[override]
         return FilteredLocalState(self.agent.local, self.reader)
 
     @cached_property
+    @override
     def mesh(self) -> MeshView:  # type: ignore[override]
         return FilteredTraffic(self._all_traffic, self.reader)
 
@@ -52,15 +54,18 @@ class _FilteredItems[T: LocalService | LocalCheck](Mapping[str, T]):
             return self._reader.can_read("service", row.service_name)
         return self._reader.can_read("node", row.node)
 
+    @override
     def __getitem__(self, id: str) -> T:
         item = self._all[id]
         if not self._may_read(item):
             raise KeyError(id)
         return item
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return (id for id, item in self._all.items() if self._may_read(item))
 
+    @override
     def __len__(self) -> int:
         return sum(1 for _ in self)
 
@@ -85,6 +90,7 @@ class FilteredTraffic(MeshView):
         self._unfiltered = unfiltered
         self._reader = reader
 
+    @override
     async def read(self, min_index: int = 0, wait_s: float = 0.0) -> tuple[int, dict[str, Any]]:
         """See MeshView.read."""
         index, value = await self._unfiltered.read(min_index, wait_s)
@@ -139,6 +145,7 @@ class FilteredTraffic(MeshView):
         return index, value | visible | service_modes(of_readable_services)
 
     @property
+    @override
     def is_fresh(self) -> bool:
         """See MeshView.is_fresh."""
         return self._unfiltered.is_fresh

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from typing import override
 
 from aiohttp import web
 
@@ -30,6 +31,7 @@ PROXY_POLL_S = 0.25
 class ConsulFormatter(logging.Formatter):
     """``TIME [LEVEL] module: message``, as clients of Consul's log expect it."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         level = {"WARNING": "WARN", "CRITICAL": "ERROR"}.get(record.levelname, record.levelname)
         at = format_time(record.created, "milliseconds")
@@ -45,6 +47,7 @@ class LineQueue(logging.Handler):
         self._loop = asyncio.get_running_loop()
         self.setFormatter(formatter)
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         text = self.format(record)
         self._loop.call_soon_threadsafe(self._put, text)

@@ -5,7 +5,7 @@ import struct
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Hashable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import Any
+from typing import Any, override
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -83,12 +83,14 @@ class StreamedList(web.StreamResponse):
         assert work is not None, "handlers run as a Work"
         self._work = work
 
+    @override
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
         """Send the head. HTTP/1.0 has no chunks, so closing the connection ends the body."""
         if request.version < HttpVersion11:
             self.force_close()
         return await super().prepare(request)
 
+    @override
     async def write_eof(self, data: bytes = b"") -> None:
         """Send the body, on a connection that aiohttp serves."""
         if not self._is_written:

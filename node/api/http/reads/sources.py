@@ -5,7 +5,7 @@ Each source returns only what the request's token may read. `node.api.http.reads
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, override
 
 import msgspec
 from aiohttp import web
@@ -60,6 +60,7 @@ class LocalViewSource(Source):
 
     has_cache = True
 
+    @override
     async def query(self, mode: ReadMode, min_index: int = 0, wait_s: float = 0.0) -> QueryResult:
         if mode != "stale":
             return await super().query(mode, min_index, wait_s)
@@ -80,9 +81,11 @@ class LocalViewSource(Source):
         contact = ctx.backend.contact()
         return QueryResult(index, contact.known_leader, contact.last_contact_ms, rows, mode, filtered=is_filtered)
 
+    @override
     def is_cached(self) -> bool:
         return self.ctx.agent.views.is_loaded(self.name, self.params)
 
+    @override
     def watchable(self) -> None:
         return None
 
@@ -92,6 +95,7 @@ class FollowedSource(Source):
 
     has_cache = True
 
+    @override
     def is_cached(self) -> bool:
         return self.ctx.unfiltered.query_now(self.name, self.params) is not None
 
@@ -104,6 +108,7 @@ class DatacenterSource(FollowedSource):
 
     is_remote = True
 
+    @override
     async def query(self, mode: ReadMode, min_index: int = 0, wait_s: float = 0.0) -> QueryResult:
         result = await super().query(mode, min_index, wait_s)
         if result.filtered and result.raw is None and self.needs_permission:
@@ -121,6 +126,7 @@ class PeerSource(Source):
     has_cache = True
     is_remote = True
 
+    @override
     async def query(self, mode: ReadMode, min_index: int = 0, wait_s: float = 0.0) -> QueryResult:
         if self._is_allowed():
             result = await self.peer.query(self.name, self.params, mode, min_index, wait_s)
@@ -132,9 +138,11 @@ class PeerSource(Source):
             await asyncio.sleep(min(wait_s, DENIED_WAIT_S))
         return empty_result(self.name, filtered=True)
 
+    @override
     def is_cached(self) -> bool:
         return self.peer.query_now(self.name, self.params) is not None
 
+    @override
     def watchable(self) -> Watchable | None:
         return self.peer if self._is_allowed() else None
 

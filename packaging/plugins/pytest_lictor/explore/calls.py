@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from pytest_lictor.explore.effects import Codes, Effect, Kind, codes_of
 
@@ -19,6 +19,7 @@ class Edge(NamedTuple):
     caller: str
     upstream: str
 
+    @override
     def __str__(self) -> str:
         return f"{self.caller} -> {self.upstream}"
 
@@ -117,6 +118,7 @@ class CallId:
     masked: CallId | None = field(default=None, compare=False)
     """The same call without its values, in case they vary after all."""
 
+    @override
     def __str__(self) -> str:
         return f"{self.edge}, {self.operation} #{self.number}" if self.operation else str(self.edge)
 
@@ -128,6 +130,7 @@ class Injection:
     call: CallId
     effect: Effect
 
+    @override
     def __str__(self) -> str:
         return f"{self.call}: {self.effect}"
 
@@ -159,6 +162,7 @@ class Selection(NamedTuple):
     edge: Edge
     prefix: str
 
+    @override
     def __str__(self) -> str:
         return f"{self.edge}, {self.prefix}" if self.prefix else str(self.edge)
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 GRPC_STATUSES = (
     "OK",
@@ -69,6 +69,7 @@ class Effect(NamedTuple):
     code: str = ""
     """A chosen error, instead of the protocol's default."""
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind} {self.code}".rstrip()
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, override
 
 from pytest_lictor.explore import summary
 from pytest_lictor.explore.baseline import Baseline, Calls
@@ -63,6 +63,7 @@ class Exploration(Iterator[Run]):
     def __exit__(self, *exception: object) -> None:
         """Python looks for this method before it calls the one above."""
 
+    @override
     def __next__(self) -> Run:
         __tracebackhide__ = True
         if self._has_ended:

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Self, override
 
 import pytest
 
@@ -32,6 +32,7 @@ class Run:
         self._recording: Recording | None = None
         self._idle_count = 0
 
+    @override
     def __repr__(self) -> str:
         return f"<Run: {'; '.join(self.faults) or 'clean'}>"
 

@@ -1,7 +1,7 @@
 """The runner that serves an aiohttp application through this package's connections instead of aiohttp's."""
 
 from functools import partial
-from typing import Any, cast
+from typing import Any, cast, override
 
 from aiohttp import web
 
@@ -44,6 +44,7 @@ class FrontRunner(web.AppRunner):
         self._factory: Any = None
 
     @property
+    @override
     def server(self) -> Any:
         """The protocol factory that sites listen with; None before `setup`."""
         return self._factory
@@ -54,6 +55,7 @@ class FrontRunner(web.AppRunner):
         assert self._listener is not None
         return self._listener
 
+    @override
     async def setup(self) -> None:
         """Create the listener."""
         await super().setup()
@@ -62,6 +64,7 @@ class FrontRunner(web.AppRunner):
         self._listener = HttpListener(self.app, self._pipeline, server, self._options, self._streams)
         self._factory = partial(Connection, self._listener)
 
+    @override
     async def cleanup(self) -> None:
         """Stop accepting, and drain before aiohttp's own shutdown, which discards whatever arrives during it."""
         for site in self.sites:
@@ -70,6 +73,7 @@ class FrontRunner(web.AppRunner):
             await self._listener.drain()
         await super().cleanup()
 
+    @override
     async def shutdown(self) -> None:
         """End streams, then all other connections."""
         await super().shutdown()

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import NoReturn
+from typing import NoReturn, override
 
 from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
 from pytest_lictor.explore.effects import Kind
@@ -89,10 +89,12 @@ class Sequential(Protocol):
         return reply[: len(reply) // 2]
 
     @property
+    @override
     def is_hanging(self) -> bool:
         return self._is_hanging
 
     @property
+    @override
     def open_calls(self) -> Iterable[RecordedCall]:
         return [call for calls in self._awaited for call in calls]
 
@@ -139,6 +141,7 @@ class Sequential(Protocol):
                 await self.requests.copy_rest()
         raise Reset
 
+    @override
     async def relay_replies(self) -> None:
         while True:
             start = await self.replies.peek()

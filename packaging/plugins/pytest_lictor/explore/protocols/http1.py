@@ -3,6 +3,7 @@
 import re
 from collections import deque
 from http.client import responses
+from typing import override
 from urllib.parse import quote
 
 from pytest_lictor.explore.calls import Operation, Status
@@ -77,6 +78,7 @@ class Http1(Sequential):
         self._has_length = True
         """Whether the last response says where it ends."""
 
+    @override
     async def relay_requests(self) -> None:
         while True:
             (method, target, _), headers = await _read_head(self.requests)
@@ -94,6 +96,7 @@ class Http1(Sequential):
             await _copy_body(self.requests, headers)
             await self.requests.forward()
 
+    @override
     async def read_reply(self) -> bool:
         words, headers = await _read_head(self.replies)
         status = int(words[1])
@@ -118,6 +121,7 @@ class Http1(Sequential):
             await self.replies.copy_rest()
         return True
 
+    @override
     def first_half(self, reply: bytes) -> bytes:
         """Keep the head and about half of the body. It ends after a line if it can, so that the part looks whole."""
         end_of_head = _END_OF_HEAD.search(reply)
@@ -126,6 +130,7 @@ class Http1(Sequential):
         end_of_line = reply.rfind(b"\n", start + half // 2, start + half) + 1
         return reply[: end_of_line or start + half]
 
+    @override
     def end_of_cut_reply(self) -> Exception:
         """No client could notice that a response without a length was closed early."""
         return Close() if self._has_length else Reset()

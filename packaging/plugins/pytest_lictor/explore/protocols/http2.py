@@ -8,7 +8,7 @@ import asyncio
 import struct
 from collections.abc import Iterable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, override
 from urllib.parse import quote
 
 import hpack
@@ -148,13 +148,16 @@ class Http2(Protocol):
         self._has_settings = asyncio.Event()
 
     @property
+    @override
     def is_hanging(self) -> bool:
         return bool(self._hanging)
 
     @property
+    @override
     def open_calls(self) -> Iterable[RecordedCall]:
         return self._calls.values()
 
+    @override
     async def relay_requests(self) -> None:
         await self.requests.copy(_PREFACE_BYTES)
         while True:
@@ -209,6 +212,7 @@ class Http2(Protocol):
             await self._has_settings.wait()
             await self.replies.send(bytes(_Frame(_WINDOW_UPDATE, 0, 0, len(frame.payload).to_bytes(4))))
 
+    @override
     async def relay_replies(self) -> None:
         while True:
             frame = await _read_frame(self.replies)

@@ -6,6 +6,7 @@ A connection with compression is explored like one in an unknown protocol.
 
 import re
 from collections import deque
+from typing import override
 
 from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
 from pytest_lictor.explore.effects import Kind
@@ -67,6 +68,7 @@ class Mysql(Tcp):
         self._is_uploading = False
         """Whether the app sends a file for LOAD DATA, in whose packets the numbers can return to 0."""
 
+    @override
     async def relay_requests(self) -> None:
         _, login = await _read_packet(self.requests)
         flags = int.from_bytes(login[:4], "little")
@@ -115,6 +117,7 @@ class Mysql(Tcp):
             self._statements.pop(command[1:5], None)
         return None if tag in _WITHOUT_REPLY else _REQUEST
 
+    @override
     async def read_reply(self) -> bool:
         if self._is_compressed:
             return await super().read_reply()

@@ -7,6 +7,7 @@ connection. For a chosen error, the server gets a request that it must reject, a
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
+from typing import override
 
 from pytest_lictor.explore.calls import Operation, RecordedCall, Status
 from pytest_lictor.explore.effects import Codes, Kind
@@ -81,13 +82,16 @@ class Postgres(Sequential):
         """
 
     @property
+    @override
     def answered_calls(self) -> list[RecordedCall]:
         return self._steps[0][1] if self._steps else []
 
     @property
+    @override
     def open_calls(self) -> Iterable[RecordedCall]:
         return [call for _, calls in self._steps for call in calls]
 
+    @override
     async def read_held_reply(self) -> bool:
         """If a Sync follows the call, wait for that too, because it commits."""
         step = self._steps[0]
@@ -96,6 +100,7 @@ class Postgres(Sequential):
         has_ended = self._has_error or not self._steps or self._steps[0] is not step
         return has_ended and all(tag == b"E" for tag, _ in self._steps)
 
+    @override
     async def relay_requests(self) -> None:
         while await _read_body(self.requests) in _ENCRYPTION_REQUESTS:
             self._has_asked_for_encryption = True
@@ -152,6 +157,7 @@ class Postgres(Sequential):
             return operation
         return None
 
+    @override
     async def read_reply(self) -> bool:
         tag = await self.replies.read(1)
         if self._has_asked_for_encryption:
@@ -209,6 +215,7 @@ class Postgres(Sequential):
             tag = await self.replies.read(1)
             await _read_body(self.replies)
 
+    @override
     def first_half(self, reply: bytes) -> bytes:
         """Keep half of the rows of the first statement that has any."""
         row_starts = []

@@ -1,6 +1,7 @@
 """Redis (RESP2 and RESP3). A call is a command with its key, and a whole transaction is its ``EXEC``."""
 
 import re
+from typing import override
 
 from pytest_lictor.explore.calls import Operation, Status
 from pytest_lictor.explore.effects import REDIS_OUTAGES, Codes, Kind
@@ -34,6 +35,7 @@ def _transaction(first: Operation | None) -> Operation:
 
 
 class Redis(Sequential):
+    @override
     async def relay_requests(self) -> None:
         is_in_transaction = False
         first_queued = None
@@ -74,6 +76,7 @@ class Redis(Sequential):
             words.append((await self.requests.read(length + 2))[:-2])
         return words
 
+    @override
     async def read_reply(self) -> bool:
         is_push = (await self.replies.peek()).startswith(b">")
         missing = 1

@@ -4,6 +4,7 @@ A reply may be an error, so the exploration reports these calls as a doubt.
 """
 
 import re
+from typing import override
 
 from pytest_lictor.explore.calls import Operation, Status
 from pytest_lictor.explore.effects import Kind
@@ -28,6 +29,7 @@ def _operation_of(data: bytes) -> Operation:
 class Tcp(Sequential):
     ALWAYS_REPLIES = False
 
+    @override
     async def relay_requests(self) -> None:
         while True:
             data = await self.requests.peek()
@@ -38,6 +40,7 @@ class Tcp(Sequential):
                 self.expect_reply(await self.start_call(operation))
             await self.requests.copy(len(data))
 
+    @override
     async def read_reply(self) -> bool:
         await self.replies.read(len(await self.replies.peek()))
         for call in self.oldest_calls:
