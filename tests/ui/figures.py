@@ -1,7 +1,5 @@
 """Finds the web UI's views by following its links, and reads their figures by their markup."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import parse_qsl, urlsplit

@@ -1,7 +1,5 @@
 """An action belongs to its page and its token, and forms, long names and the keyboard work."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator
