@@ -19,8 +19,10 @@ _READ = """() => {
     const cell = one.closest("td, th");
     if (row) return [row.closest("table").ariaLabel, row.dataset.key, cell.cellIndex];
     const around = one.closest("section, aside")?.querySelector("h2, h3, table");
-    const own = one.closest("dd")?.previousElementSibling ?? one.closest("button, li")?.firstChild;
-    return [around?.ariaLabel ?? around?.textContent, own?.textContent, one.matches(".badge") && "badge"];
+    const item = one.closest("button, li");
+    const own = one.closest("dd")?.previousElementSibling ?? item?.querySelector("a, .link") ?? item?.firstChild;
+    const kind = one.matches(".badge") && one.textContent.split(",")[0];
+    return [around?.ariaLabel ?? around?.textContent, own?.textContent, kind];
   };
   const places = ".figures dd, td.end, .choice button > span, .sides li > span, .badge:is(.passing, .none)";
   return [...document.querySelectorAll(`main :is(${places})`)]

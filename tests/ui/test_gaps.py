@@ -158,3 +158,12 @@ async def test_a_figure_cannot_be_drawn_without_its_state(browser: Browser, node
             ["7", "7 partial", "7 stale", "unknown", "TypeError"],
             ["0", "hidden", "0 stale", "unknown", "TypeError"],
         ]
+
+
+async def test_the_last_status_is_not_current_on_the_next_view(browser: Browser, node: Node) -> None:
+    async with tab(browser, node.url) as page:
+        await page.goto("/ui/services")
+        await expect(page.get_by_role("main")).to_contain_text("Healthy")
+        await page.route("**/v1/mesh/status*", fail)
+        await follow_link(page, "/ui/services?q=cart")
+        await expect(page.get_by_role("row", name="cart")).to_contain_text("No problem known")

@@ -43,6 +43,8 @@ export const setPageSignal = (signal) => (pageSignal = signal);
 
 let promptForToken = async () => false;
 let pendingPrompt = null;
+/** The `pageSignal` of the view on which the user has dismissed the prompt. */
+let declinedOn;
 /** Set the function that asks the user for a token; it returns whether there is a new one. */
 export const onTokenNeeded = (prompt) => (promptForToken = prompt);
 
@@ -190,12 +192,21 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing, anony
       if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
       if (isRevoked || (!secret && reason !== "cross-site" && (await ownTokenStatus()) !== 401)) {
         const rejection = selected ? `Your token is not valid in datacenter ${selected}. Use a global token, or one of that datacenter.` : "Your token has expired or was deleted.";
-        pendingPrompt ??= promptForToken(isRevoked ? rejection : `API error: ${text}`, method !== "GET").finally(() => (pendingPrompt = null));
-        if (await pendingPrompt) continue;
+        if (await askOnce(isRevoked ? rejection : `API error: ${text}`, method !== "GET")) continue;
       }
     }
     throw new ApiError(response.status, text, reason);
   }
+}
+
+/** Prompt for a token, and return whether there is a new one. Once the user has declined, the view's reads do not ask again. */
+async function askOnce(reason, writing) {
+  if (!writing && declinedOn === pageSignal) return false;
+  pendingPrompt ??= promptForToken(reason, writing).finally(() => (pendingPrompt = null));
+  const view = pageSignal;
+  const hasToken = await pendingPrompt;
+  declinedOn = hasToken ? undefined : view;
+  return hasToken;
 }
 
 /** 403 means that this tab's token is not valid, and 401 that ACLs are disabled. */

@@ -20,11 +20,11 @@ const connectionErrors = new Map();
  *
  * It polls every `everyS` seconds if it cannot block, or `block` is false. After a write of this page, it reads at once.
  * Transient errors (no response, no leader) are retried and shown by the frame, and the last data gets a gap. Other
- * errors are thrown. `missing` and `quiet`: see `read`.
+ * errors are thrown. `known`: the last data, if an earlier call has loaded some. `missing` and `quiet`: see `read`.
  */
-export async function follow(url, onData, signal, { everyS = 2, block = true, ...options } = {}) {
+export async function follow(url, onData, signal, { everyS = 2, block = true, known, ...options } = {}) {
   let index = 0;
-  let latest = null;
+  let latest = known ? { data: known, gap: null } : null;
   let backoffMs = DELAY_MS;
 
   function publish(data, gap, isNew) {

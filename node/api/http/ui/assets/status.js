@@ -26,7 +26,7 @@ export async function pollStatus(everyS) {
     updates.dispatchEvent(new Event("beat"));
   };
   try {
-    await follow("/v1/mesh/status", onResponse, polling.signal, { everyS, block: false });
+    await follow("/v1/mesh/status", onResponse, polling.signal, { everyS, block: false, known: latest?.[0] });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error; // the token lacks permission
     updates.dispatchEvent(new CustomEvent("refused", { detail: error }));
