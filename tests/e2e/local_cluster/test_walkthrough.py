@@ -127,7 +127,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
 
         _good(
             shell.type("lictor intentions delete -from echo-client-1 -to echo-server-1"),
-            "Intention deleted: echo-client-1 => echo-server-1\n",
+            "Intention deleted: echo-client-1 => echo-server-1\nEnforced on 1 proxy\n",
         )
         wait_until(lambda: shell.type(shlex.join(client), BACKEND_ADDR=address).returncode != 0)
         assert is_listening(port)
