@@ -68,9 +68,9 @@ def holds_server(folder: Path) -> bool:
     return any(matching(folder, "raft*"))
 
 
-def states_in(directory: Path) -> list[Path]:
-    """Return the subdirectories that hold a node's state."""
-    return list(filter(_holds_state, matching(directory, "*")))
+def states_in(directory: Path, skipped: Collection[str] = ()) -> list[Path]:
+    """Return the subdirectories that hold a node's state. The ``skipped`` ones may belong to other users."""
+    return [folder for folder in matching(directory, "*") if folder.name not in skipped and _holds_state(folder)]
 
 
 def _holds_state(folder: Path) -> bool:
@@ -107,9 +107,10 @@ def load_config_of(path: str | Path, name: str) -> ClusterConfig:
     config = load_config(path)
     if name in config.nodes:
         return config
-    states = states_in(config.data_dir)
-    for state in [item for item in states if item.name == name] or (states if len(states) == 1 else []):
-        section = _read(state, _SECTION) or state.name
+    own = config.data_dir / name
+    states = [own] if name and _holds_state(own) else states_in(config.data_dir)
+    if len(states) == 1:
+        section = _read(states[0], _SECTION) or states[0].name
         if section in config.nodes:
             return load_config(path, {section: name})
     return config
@@ -124,8 +125,7 @@ def adopt_state(directory: Path, name: str, *, server: bool, others: Collection[
     target = directory / name
     if _holds_state(target):
         return
-    unclaimed = [folder for folder in states_in(directory) if folder.name not in others]
-    states = [folder for folder in unclaimed if holds_server(folder) == server]
+    states = [folder for folder in states_in(directory, others) if holds_server(folder) == server]
     if len(states) > 1:
         raise WrongState(
             f"{directory} holds the state of {', '.join(folder.name for folder in states)}, but not of {name}: start "

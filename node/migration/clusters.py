@@ -1,5 +1,6 @@
 """The two clusters, as the mirror, the handover and the commands use them."""
 
+import os
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -20,7 +21,6 @@ from node.backend.protocol.migration_rpcs import (
     WriteMigration,
 )
 from node.host.addresses import connection_error
-from node.host.paths import is_file
 from node.migration.errors import MigrationError
 from node.waiting import polls
 from raftstate.model.rows.migration import MIRROR_HEADER, ConsulServers, Migration, WholeNode
@@ -107,7 +107,7 @@ class Consul:
         tls = self._preferred.tls
         files = [Path(tls.ca_file)] if tls.ca_file else []
         try:
-            files += filter(is_file, sorted(Path(tls.ca_path).iterdir())) if tls.ca_path else ()
+            files += filter(os.path.isfile, sorted(Path(tls.ca_path).iterdir())) if tls.ca_path else ()
             ca_pem = "".join(pem.certificates(file.read_bytes()) for file in files)
         except OSError as error:
             raise MigrationError(f"cannot read the CA certificates in {error.filename}: {error.strerror}") from None

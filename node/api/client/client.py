@@ -233,8 +233,6 @@ class ApiClient(Subjects):
         applied. ``takes_s`` is how long the agent itself may wait for other systems; it is added to the timeout.
         """
         payload = body if isinstance(body, bytes) or body is None else _encode(body)
-        if method != "DELETE":
-            require_utf8("".join(map(str, dict(params).values())))
         request = Request(method, path, params, payload, next(self.request_ids))
         accepted = (200, 404) if allow_404 else (200,)
         return self._request_with_retries(request, accepted, once=once, blocking_wait_s=takes_s)

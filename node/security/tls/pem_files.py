@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from node.errors import PkiError
-from node.host.paths import is_file, matching
+from node.host.paths import matching
 from node.host.pipes import rereadable
 from proxy.net.memory_file import memory_file
 from raftstate.model.values import pem
@@ -76,7 +76,7 @@ def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
 def read_cas(path: str | Path) -> bytes:
     """Return the PEM certificates in a file, or in the files of a directory. Raises PkiError."""
     try:
-        files = list(filter(is_file, matching(Path(path), "*"))) if os.path.isdir(path) else [path]
+        files = list(filter(os.path.isfile, matching(Path(path), "*"))) if os.path.isdir(path) else [path]
     except OSError as error:
         raise PkiError(f"{error.filename} cannot be read: {error.strerror}") from None
     if not files:

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -15,7 +16,6 @@ from yarl import URL
 
 from node.config.vault_settings import VaultSettings
 from node.errors import Refused
-from node.host.paths import is_file
 from node.security.login.fetch import BadStatus, checked_url, fetch_json
 from proxy.http_client.environment import ProxyEnvironment
 from proxy.net.tls_client import context_without_cas, tls_client_context
@@ -230,7 +230,7 @@ def _tls_context(settings: VaultSettings) -> ssl.SSLContext:
     try:
         if has_cas:
             for file in [Path(settings.ca_file)] if settings.ca_file else Path(settings.ca_path).iterdir():
-                if settings.ca_file or is_file(file):
+                if settings.ca_file or os.path.isfile(file):
                     context.load_verify_locations(file)
         if settings.cert_file:
             name = "CertFile and KeyFile"

@@ -13,6 +13,7 @@ from cli.commands.apply.formats import JSON, write_document
 from cli.errors import NoAgent, UsageError
 from cli.main import run
 from cli.terminal.output import print_document, print_json
+from node.api.client.client import ApiClient
 
 VALUE = {"Name": "Zoë 😀 \x9b"}
 
@@ -37,7 +38,13 @@ def run_without_agent(line: str, name: str) -> None:
 
 @pytest.mark.parametrize(
     "line",
-    ["kv put -- NAME value", "event -- -name NAME", "session create -- -name NAME", "lock -- NAME true"],
+    [
+        "kv put -- NAME value",
+        "event -- -name NAME",
+        "session create -- -name NAME",
+        "lock -- NAME true",
+        "intentions create -- NAME db",
+    ],
 )
 def test_a_name_that_is_not_utf8_is_not_written(line: str) -> None:
     with pytest.raises(UsageError, match=re.escape(f"UTF-8. The locale is {locale.setlocale(locale.LC_CTYPE)}:")):
@@ -46,7 +53,14 @@ def test_a_name_that_is_not_utf8_is_not_written(line: str) -> None:
         run_without_agent(line, "grüße👍")
 
 
-@pytest.mark.parametrize("line", ["kv put -- key NAME", "kv get -- NAME", "kv delete -- NAME"])
+@pytest.mark.parametrize(
+    "line", ["kv put -- key NAME", "kv get -- NAME", "kv delete -- NAME", "maint -- -enable -reason NAME"]
+)
 def test_values_and_stored_keys_need_not_be_utf8(line: str) -> None:
     with pytest.raises(NoAgent):
         run_without_agent(line, LATIN_1)
+
+
+def test_the_history_of_a_key_that_is_not_utf8_can_be_purged() -> None:
+    with pytest.raises(NoAgent):
+        ApiClient("unix://no-agent", wait_s=0).history.purge({"object": f"key/{LATIN_1}"})

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from node.api.client.subject import Body, Params, Read, Subject, quote
+from node.api.client.subject import Body, Params, Read, Subject, quote, require_utf8
 lazy from node.api.client.results import EnforcementReport, IntentionCheck, IntentionRow
 
 INTENTIONS_PATH = "/v1/connect/intentions"
@@ -57,6 +57,7 @@ class Intentions(Subject):
 
     def put_exact(self, source: str, destination: str, body: Body) -> None:
         """Create or replace the intention with these names."""
+        require_utf8(source + destination)
         self._sender.put(EXACT_PATH, body, _pair(source, destination))
 
     def delete_exact(self, source: str, destination: str) -> None:

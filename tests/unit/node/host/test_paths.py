@@ -1,14 +1,17 @@
 """A file that may not be examined is not reported as missing."""
 
 import os
+import tempfile
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
-from node.config.state_ownership import states_in
+from node.config.state_ownership import adopt_state, states_in
 from node.host.paths import Inaccessible, exists, is_dir, is_file, matching
 from node.migration.consul_files import read_consul_registrations
 from node.security.tls.certificates import create_cluster_key, create_node_ca, issue_node_cert
+from node.security.tls.pem_files import read_cas
 from node.server.membership.forced_recovery import load_stored_state
 
 NOBODY = 65534
@@ -26,6 +29,14 @@ def without_access(directory):
         if is_root:
             os.seteuid(0)
         directory.chmod(0o700)
+
+
+@pytest.fixture
+def public():
+    """A directory that any user may enter, unlike ``tmp_path``."""
+    with tempfile.TemporaryDirectory() as name:
+        os.chmod(name, 0o755)
+        yield Path(name)
 
 
 def test_what_is_missing_is_no_error(tmp_path):
@@ -69,3 +80,19 @@ def test_consuls_unreadable_registrations_are_a_problem(tmp_path):
     with without_access(tmp_path):
         problems = read_consul_registrations(tmp_path).problems
     assert "services (Permission denied)" in problems[0]
+
+
+def test_only_a_folder_that_may_hold_a_nodes_own_state_must_be_accessible(public):
+    (public / "other").mkdir()
+    with without_access(public / "other"):
+        adopt_state(public, "new", server=False, others={"other"})
+        with pytest.raises(Inaccessible):
+            adopt_state(public, "new", server=False)
+
+
+def test_a_directory_of_cas_may_have_a_link_into_a_private_one(public):
+    ca = create_node_ca(public / "private").ca
+    (public / "ca.pem").write_bytes(ca.read_bytes())
+    (public / "link.pem").symlink_to(ca)
+    with without_access(public / "private"):
+        assert read_cas(public) == read_cas(public / "ca.pem")
