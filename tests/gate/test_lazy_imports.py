@@ -1,12 +1,14 @@
 """Lazy imports and deferred annotations have traps that neither ruff nor mypy sees."""
 
 import ast
+import inspect
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import pytest
 
 from cli.compiled import PACKAGES, ROOT
+from pytest_lictor import plugin
 
 
 class Source(NamedTuple):
@@ -90,3 +92,9 @@ def test_no_annotation_of_a_field_loads_a_lazy_import(sources: dict[str, Source]
 def test_no_annotation_of_a_field_finds_a_member_of_its_class(sources: dict[str, Source]) -> None:
     found = {file: names for file, source in sources.items() if (names := hidden_by_members(source))}
     assert not found, "the annotation gets the member instead of the module's name: rename one of them"
+
+
+def test_an_older_pytest_finds_nothing_to_evaluate_in_the_plugin() -> None:
+    """It calls `inspect.signature`, which fails on a name that only mypy or a newer pytest has."""
+    for function in (plugin.pytest_terminal_summary, inspect.unwrap(plugin.mesh)):
+        assert all(isinstance(item, str) for item in inspect.get_annotations(function).values())

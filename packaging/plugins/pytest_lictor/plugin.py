@@ -1,5 +1,8 @@
 """The fixtures. Every pytest run loads this module, so it must load with any version of pytest and pluggy."""
 
+# An older pytest evaluates the annotations of fixtures, and pluggy may evaluate those of hooks.
+from __future__ import annotations
+
 import platform
 import re
 from collections.abc import Callable, Iterable, Iterator
