@@ -25,10 +25,14 @@ routes = Routes("kv", read=FILTER, write=COMMAND)
 
 
 def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
+    is_list = "recurse" in request.query or "keys" in request.query
+    return read_permissions(ctx, request.match_info["key"], is_list=is_list)
+
+
+def read_permissions(ctx: Context, key: str, *, is_list: bool) -> tuple[Permission, ...]:
     """A single key needs the read permission; lists are filtered, and may need the list permission."""
-    key = request.match_info["key"]
     others = _other_permissions(key) if key.startswith(RESERVED_PREFIX) else ()
-    if "recurse" in request.query or "keys" in request.query:
+    if is_list:
         return (Permission("key", LIST, key), *others) if ctx.options.key_list_policy else others
     return (Permission("key", READ, key), *others)
 

@@ -7,16 +7,20 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.api.http.endpoints.audit_log import limit_parameter, time_parameter
+from node.api.http.endpoints.kv import read_permissions
 from node.api.http.endpoints.liveness import outage_of
-from node.api.http.requests.context import COMMAND, FILTER, OPERATOR_WRITE, Context, Routes
+from node.api.http.requests.context import COMMAND, FILTER, OPERATOR_WRITE, Access, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.history import DeletionForecast, HistoryListing, UndoResult
 from node.api.http.responses.respond import filtered_by_acls, json_response
+from node.backend.acl.commands import config_permission
+from node.backend.acl.permissions import Permission
 from node.backend.acl.tokens import caller_token
 from node.backend.protocol import history_rpcs as rpcs
 from node.backend.protocol.declarations import call_operator
 from node.errors import NoLeader
 from node.observability.liveness.roster import NO_SERVER
+from raftstate.acl import READ
 from raftstate.entries import KINDS
 lazy from node.api.http.endpoints.history.deletion import forecast
 lazy from node.api.http.endpoints.history.rendering import is_restricted, render_listing
@@ -61,7 +65,17 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
     return json_response(listing, headers=filtered_by_acls(is_restricted(request)))
 
 
-@routes.add("GET", "/v1/history/deletion", response=DeletionForecast)
+def _deletion_permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
+    """Those of reading the objects. Otherwise the header for filtered results would tell whether one exists."""
+    prefix = request.query.get("prefix", "")
+    kind, _, name = (prefix or request.query.get("object", "")).partition("/")
+    if kind == rpcs.KEY:
+        return read_permissions(ctx, name, is_list=bool(prefix))
+    permission = config_permission(kind, name, READ) if kind in KINDS else None
+    return () if permission is None else (permission,)
+
+
+@routes.add("GET", "/v1/history/deletion", access=Access("filter", _deletion_permissions), response=DeletionForecast)
 async def deletion(ctx: Context, request: web.Request) -> web.StreamResponse:
     """What an undo could not bring back after the deletion of an ``object``, or of the keys with a ``prefix``."""
     _require_only(request, "object", "prefix")
