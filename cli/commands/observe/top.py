@@ -44,7 +44,7 @@ class View:
     denied: list[PairTraffic]
     """Source and destination pairs that were denied, or would have been without audit mode; most recent first."""
     unreported: list[str]
-    """The nodes whose agents sent no report."""
+    """The nodes whose agents sent no recent report."""
     egress: Sequence[EgressRow] = ()
     """The connections that leave the mesh, most recent first."""
     permissive: Sequence[dict[str, Any]] = ()
@@ -97,7 +97,7 @@ def build_view(traffic: MeshTraffic, leader: str) -> View:
         leader,
         services,
         denied,
-        traffic["Silent"],
+        sorted((*traffic["Silent"], *traffic.get("Late", ()))),
         egress,
         permissive_services(traffic),
         kubernetes_services=traffic.get("KubernetesServices", ()),

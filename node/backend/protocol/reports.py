@@ -319,6 +319,8 @@ class GetTraffic(OperatorRpc[Any], frozen=True):
     """Include the figures of whole services."""
     breakdowns: tuple[str, ...] = ()
     """With ``own``: the services whose breakdown is watched at the calling server."""
+    late: bool = False
+    """Include ``Late``. Agents of 0.14.0 would show its node names to any token."""
 
 
 class GetBreakdown(OperatorRpc[Any], frozen=True):

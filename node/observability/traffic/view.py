@@ -71,7 +71,7 @@ class MeshView:
             index, _ = await self.read(index, remaining_s)
 
     async def _refresh(self) -> None:
-        value = await call_operator(self._backend, GetTraffic(by_service=True))
+        value = await call_operator(self._backend, GetTraffic(by_service=True, late=True))
         if value != self._value or not self._index:
             self._value = value
             self._index = max(self._index + 1, int(time.time() * 1000))

@@ -153,7 +153,10 @@ class MeshTraffic:
         self._gathered: dict[str, _LastReport] = {}
         """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
         self._history = History(time.time())
-        self._watched_since = 0.0
+        self._asked_at = float("-inf")
+        self._asked_since = 0.0
+        """Since when the collections have kept the agents of all servers reporting often."""
+        self._late: list[str] = []
         self._watched_until = 0.0
         self._pod_identities = pod_identities
         self._requested = WatchedServices(WATCHER_TTL_S)
@@ -236,13 +239,12 @@ class MeshTraffic:
             if self._gather_task is None or self._gather_task.done():
                 self._gather_task = self._tasks.spawn(self._gather())
             await asyncio.shield(self._gather_task)
-        return self._cached_traffic | self._cached_by_service if rpc.by_service else self._cached_traffic
+        body = self._cached_traffic | self._cached_by_service if rpc.by_service else self._cached_traffic
+        return body | {"Late": self._late} if rpc.late else body
 
     def _watch(self, breakdowns: tuple[str, ...] = ()) -> None:
         """Have the agents report often."""
         first_watcher = self._now() >= self._watched_until
-        if first_watcher:
-            self._watched_since = self._now()
         self._watched_until = self._now() + WATCHER_TTL_S
         if self._watched.add(breakdowns, self._now()) or first_watcher:
             self._release_all()
@@ -256,7 +258,7 @@ class MeshTraffic:
         return msgspec.structs.replace(
             await breakdown_of((report for _, report in reports), service),
             uncounted=self._uncounted(service),
-            silent=tuple(sorted(silent)),
+            silent=tuple(sorted(silent.union(self._late))),
             pending=self._requested.watched_s(service, self._now()) < PENDING_INTERVALS * self._report_interval_s(),
         )
 
@@ -368,6 +370,9 @@ class MeshTraffic:
         return msgspec.structs.replace(report, processes=(*report.processes, status))
 
     async def _gather(self) -> None:
+        if self._now() - self._asked_at >= WATCHER_TTL_S:
+            self._asked_since = self._now()
+        self._asked_at = self._now()
         request = GetTraffic(own=True, breakdowns=self._requested.names(self._now()))
         responses = await asyncio.gather(*(self._rows_of(server, request) for server in self._other_servers()))
         started_at = self._now()
@@ -382,28 +387,29 @@ class MeshTraffic:
         recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
         self._gathered = {node: _LastReport(started_at - latest[node].age_s, latest[node].report) for node in recent}
         late = {node for node in recent if self._is_late(latest[node])}
-        current = {
-            node: _without_rates(latest[node].report) if node in late else latest[node].report for node in recent
-        }
-        reports = [(node, current.get(node) or _without_live_data(row.report)) for node, row in latest.items()]
+        reports = [
+            (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
+        ]
+        current = [(node, _without_rates(report) if node in late else report) for node, report in reports]
         pairs: list[dict[str, Any]] = []
-        for batch in batched(traffic_pairs(reports), GATHERED_PAIRS_MAX, strict=False):
+        for batch in batched(traffic_pairs(current), GATHERED_PAIRS_MAX, strict=False):
             if pairs:
                 await pause()
             pairs += batch
         self._latest = reports, set(self._agents()) - recent
         self._reported_at = {node: started_at - row.age_s for node, row in latest.items()}
-        self._cached_traffic = traffic_of(*self._latest, pairs) | {"Late": sorted(late)}
+        self._late = sorted(late)
+        self._cached_traffic = traffic_of(*self._latest, pairs)
         self._cached_by_service = {
-            "Latencies": service_latencies([report for _, report in reports]),
-            "KubernetesServices": await kubernetes_services((report for _, report in reports), self._pod_identities),
+            "Latencies": service_latencies([report for _, report in current]),
+            "KubernetesServices": await kubernetes_services((report for _, report in current), self._pod_identities),
         }
         now = self._now()
         self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
 
     def _is_late(self, row: _Row) -> bool:
         """Whether a report was due so long ago that its rates say nothing about the last seconds."""
-        unanswered_s = min(row.age_s, self._now() - self._watched_since)
+        unanswered_s = min(row.age_s, self._now() - self._asked_since)
         return unanswered_s > self._report_interval_s() + WINDOW_S
 
     async def _rows_of(self, server: tuple[str, str], request: GetTraffic) -> list[_Row]:

@@ -46,6 +46,10 @@ def test_a_service_whose_calls_are_not_reported_does_not_look_idle() -> None:
     assert [cells(row)[3:5] for row in build_view(traffic, "server-1").services] == [("-", "-"), ("0.0", "0.0")]
 
 
+def test_a_node_whose_rates_are_omitted_is_named() -> None:
+    assert build_view(TRAFFIC | {"Late": ["host-2"]}, "server-1").unreported == ["host-2", "host-9"]
+
+
 def test_calls_allowed_by_audit_mode_are_shown_separately() -> None:
     audited = pair("web", "db", 1.0, Audited=1, LastAudited="2026-01-01T10:20:30.000Z", Refusals=3)
     assert denial_line(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")

@@ -79,6 +79,8 @@ async def test_figures_name_only_the_services_and_nodes_that_a_token_may_read(tm
             assert "secret" not in visible
         await held
         assert "Latencies" not in await node.backend.mesh.traffic(GetTraffic()), "0.6.0 agents would not filter them"
+        assert "Late" not in await node.backend.mesh.traffic(GetTraffic(by_service=True)), "nor would 0.14.0 agents"
+        assert json.loads(visible)["Late"] == []
 
 
 async def test_a_token_without_nodes_sees_its_service_and_its_audit_mode(tmp_path: Path) -> None:
@@ -95,6 +97,15 @@ async def test_a_token_without_nodes_sees_its_service_and_its_audit_mode(tmp_pat
         assert (traffic["AuditedServices"], traffic["Sidecars"]) == (["api"], [])
         assert json.loads((await ask(node, "GET", "/v1/internal/ui/service-kinds", token))[1]) == {"api": ""}
         held.cancel()
+
+
+async def test_the_forecast_of_a_deletion_does_not_reveal_which_hidden_objects_exist(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await ask(node, "PUT", "/v1/config", ROOT, json={"Kind": "service-defaults", "Name": "bank"})
+        await ask(node, "PUT", "/v1/kv/bank", ROOT, json=1)
+        token = await token_with(node.backend, 'service "api" { policy = "write" }')
+        for id in ("service-defaults/bank", "service-defaults/none", "service-intentions/bank", "key/bank", "key/no"):
+            assert (await ask(node, "GET", f"/v1/history/deletion?object={id}", token))[0] == 403, id
 
 
 PERMISSIONS = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]

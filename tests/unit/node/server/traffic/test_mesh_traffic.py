@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from node.backend.protocol.reports import AgentTraffic, GetTraffic, PairTraffic, Report, SidecarState
+from node.backend.protocol.reports import AgentTraffic, GetBreakdown, GetTraffic, PairTraffic, Report, SidecarState
 from node.errors import BadRequest, Unreachable
 from node.server.traffic import mesh_traffic
 from node.server.traffic.mesh_traffic import MeshTraffic
@@ -102,8 +102,27 @@ async def test_the_rates_of_an_agent_that_stops_reporting_are_dropped(monkeypatc
     seen = []
     for _ in range(2):  # nobody has watched before the first, so its report was not due
         now[0] += 14
-        found = await mesh.traffic(GetTraffic())
+        found = await mesh.traffic(GetTraffic(late=True))
         seen.append((found["Pairs"][0]["CallsPerSecond"], found["Late"], found["Silent"]))
     assert seen == [(1.0, [], []), (0.0, ["a"], [])]
+    assert (await mesh.breakdown(GetBreakdown("api"))).silent == ("a",)
+    assert [one.service for one in (await mesh.subset_reports("api")).uncounted] == ["web"], "a canary still knows it"
     held.cancel()
+    await mesh.close()
+
+
+async def test_an_agent_is_not_late_if_its_server_was_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A large mesh is collected so rarely that the other servers' agents return to the idle interval."""
+    now = [1000.0]
+    monkeypatch.setattr(MeshTraffic, "_now", staticmethod(lambda: now[0]))
+
+    async def call_server(node: str, address: str, request: bytes, timeout_s: float) -> bytes:
+        return to_msgpack([["a", 14.0, msgspec.Raw(report("a", 1).report)]])
+
+    mesh = MeshTraffic("s1", call_server, lambda: [("s2", "address")], lambda: ("a",))
+    monkeypatch.setattr(mesh_traffic, "CACHE_TTL_S", 25.0)
+    for _ in range(4):
+        found = await mesh.traffic(GetTraffic(late=True))
+        assert (found["Pairs"][0]["CallsPerSecond"], found["Late"]) == (1.0, [])
+        now[0] += 10
     await mesh.close()
