@@ -59,6 +59,7 @@ ALLOW_CASES = {
 }
 """How to allow calls. A plain intention would override permissions, and open every path."""
 _WATCH_5XX = "check the application's log, and watch the failing requests: lictor tap {service!q} -status 5xx"
+_WATCH_CALLS = "check the application's log, and watch its calls: lictor tap {service!q}"
 _STOP_TEST = "to stop the test early: lictor config delete -kind request-tests -name {name!q}"
 _BLACKHOLED = {
     Case.BLACKHOLE: "a test black-holes connections to {service}; to stop it: lictor config delete -kind "
@@ -235,7 +236,7 @@ APP_NOT_RESPONDING = Code(
 APP_ERRORS = Code(
     "app-errors", "errors", STOPPED, _ERRORS, _WATCH_5XX,
     _ELSEWHERE | {
-        Case.OTHER: "check the application's log, and watch its calls: lictor tap {service!q}",
+        Case.OTHER: _WATCH_CALLS,
         Case.PROTOCOL: "check the application's log, and that it speaks the protocol that {kind} {name} declares: "
         + READ_ENTRY,
         Case.EXTERNAL: EXTERNAL_TLS,
@@ -249,8 +250,12 @@ _FAILING_CALLS = [APP_NOT_LISTENING, EXTERNAL_CALLS_FAIL, APP_NOT_RESPONDING, AP
 INSTANCE_EJECTED = Code(
     "instance-ejected", "left-out", WARNING,
     "{instance} {reason}: it is temporarily ejected by {callers}, and calls go to the other instances",
-    _WATCH_5XX, _ELSEWHERE | {Case.PATH: _CHECK_PATH, Case.REMOTE_PATH: _CHECK_PATH + "; also check any "
-    "mesh gateways"},
+    _WATCH_5XX,
+    _ELSEWHERE | {
+        Case.OTHER: _WATCH_CALLS,
+        Case.PATH: _CHECK_PATH,
+        Case.REMOTE_PATH: _CHECK_PATH + "; also check any mesh gateways",
+    },
     explained_by=[(SERVICE, [*UNAVAILABLE, WRONG_ADDRESS, APP_HUNG, *_FAILING_CALLS, CONNECTIONS_RETRIED])],
 )
 INSTANCE_SILENT = Code(

@@ -425,9 +425,12 @@ def test_an_ejected_instance_is_named_once() -> None:
     }
     (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("web") | {"LeftOut": [out]}]))
     assert one.text.startswith("api-2 refused the call: ")
+    assert one.remedy.endswith("lictor tap api"), "without a protocol, a filter by status is refused"
 
 
 def test_a_filter_by_status_is_advised_if_the_service_has_a_protocol() -> None:
     entries = {("service-defaults", "api"): {"Protocol": "http"}}
     (one,) = found([meshes.pair("web", "api", 10.0, 5.0, errors=5.0)], entries=entries)
     assert one.remedy.endswith("lictor tap api -status 5xx")
+    (one,) = found([meshes.pair("web", "api", 10.0, 5.0, errors=5.0)], entries={("proxy-defaults", "global"): {}})
+    assert one.remedy.endswith("lictor tap api")
