@@ -6,15 +6,15 @@ Intentions and entries are given as the API returns them, with None for one that
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from raftstate.model.values import enforcers
+
 Fields = Mapping[str, Any]
 
 INTENTION = "intention"
 ALL = "*"
 _INTENTIONS_KIND = "service-intentions"
-_ROUTE_KINDS = ("api-gateway", "ingress-gateway", "http-route", "grpc-route", "tcp-route")
 _DEFAULTS_KINDS = ("service-defaults", "proxy-defaults")
-_OTHER_KINDS = ("terminating-gateway", "exported-services", "jwt-provider", "mesh")
-ACCESS_KINDS = frozenset((INTENTION, _INTENTIONS_KIND, *_DEFAULTS_KINDS, *_ROUTE_KINDS, *_OTHER_KINDS))
+ACCESS_KINDS = frozenset((INTENTION, *enforcers.ENFORCERS))
 _ACCESS_FIELDS = ("EnvoyExtensions", "Destination", "Expose")
 """The fields of both defaults that decide about calls, besides the two modes."""
 _IGNORED_FIELDS = frozenset(("CreateIndex", "ModifyIndex", "Hash", "Meta", "Status", "Weight"))
@@ -85,15 +85,14 @@ def of_any(kind: str) -> Scope:
 
 
 def _proxies_of(kind: str, name: str) -> Scope:
-    if kind in _ROUTE_KINDS:
-        return GATEWAYS
-    if kind == "jwt-provider":
-        return union((GATEWAYS, of_services(ALL)))
     if kind == INTENTION:
         return of_services(name.partition(" => ")[2])
-    if kind in (_INTENTIONS_KIND, "service-defaults", "terminating-gateway"):
-        return of_services(name)
-    return of_services(ALL) if kind in ACCESS_KINDS else NOTHING
+    scopes = {
+        enforcers.GATEWAYS: GATEWAYS,
+        enforcers.NAMED_SERVICE: of_services(name),
+        enforcers.ALL_SERVICES: of_services(ALL),
+    }
+    return union(scopes[proxies] for proxies in enforcers.ENFORCERS.get(kind, ()))
 
 
 def _of_sources(destination: str, before: Fields, after: Fields) -> Scope:

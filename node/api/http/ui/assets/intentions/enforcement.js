@@ -1,12 +1,12 @@
 // Tells the user whether the proxies enforce a change that may narrow access, as the commands do.
 import { get, token } from "../api.js";
+import { KINDS } from "../configuration/kinds.js";
 import { plural } from "../parts/format.js";
 import { toast } from "../parts/toast.js";
 import { ANY } from "./rows.js";
 
 const WAIT = "5s";
 const HOSTS_MAX = 5;
-const GATEWAYS = [["subject", "gateways"]];
 const ofService = (name) => [["subject", "intentions"], ["service", name]];
 
 /** Return whose proxies apply an intention, as parameters of /v1/connect/enforcement. Each side may be `SERVICE:INSTANCE`. */
@@ -15,12 +15,11 @@ export function scopeOfIntention(source, destination) {
   return [...ofService(destination), ...instances.map((side) => ["instance", side])];
 }
 
-/** Return the same for an object of a kind; nothing if that kind does not decide about access. */
+/** Return the same for an object of a kind; nothing if that kind does not decide about access. See raftstate/model/values/enforcers.py. */
 export function scopeOfKind(kind, name = ANY) {
-  if (["api-gateway", "ingress-gateway", "http-route", "tcp-route"].includes(kind)) return GATEWAYS;
-  if (["intention", "service-intentions", "service-defaults", "terminating-gateway"].includes(kind)) return ofService(name);
-  if (kind === "jwt-provider") return [...GATEWAYS, ...ofService(ANY)];
-  return ["proxy-defaults", "exported-services", "mesh"].includes(kind) ? ofService(ANY) : [];
+  if (kind === "intention") return ofService(name);
+  const scopes = { gateways: [["subject", "gateways"]], "named-service": ofService(name), "all-services": ofService(ANY) };
+  return (KINDS[kind]?.enforcers ?? []).flatMap((proxies) => scopes[proxies]);
 }
 
 /** Wait for the proxies in `scope` after a write, and show the result, also on another view. `what`: the change. */
