@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """One call to an external service that is served as HTTP."""
 
 import asyncio
-from typing import override
 
 from proxy.admission.call import Call, LiveCalls
 from proxy.admission.external_http import ExternalHttp
@@ -35,7 +35,6 @@ class ExternalHttpCall(Call):
         self._stream = stream
         self._preconnecting: asyncio.Task[None] | None = None
 
-    @override
     def start(self) -> None:
         http = self._service.http
         assert isinstance(http, ExternalHttp)
@@ -71,14 +70,12 @@ class ExternalHttpCall(Call):
         client.certificate_sha256 = self.certificate_sha256
         http.route(client)
 
-    @override
     def end(self) -> None:
         super().end()
         task, self._preconnecting = self._preconnecting, None
         if task is not None:
             task.cancel()
 
-    @override
     def stream_closed(self, stream: MuxStream) -> None:
         if self._preconnecting is not None:  # otherwise the call ends with its HTTP connection
             self.end()

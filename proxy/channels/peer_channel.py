@@ -1,10 +1,11 @@
+# mypy: disable-error-code="explicit-override"
 """TLS connections to and from other proxies, before it is known what they carry.
 
 A connection carries either a multiplexed (mux) session with another Lictor proxy, or a single app connection with a
 non-Lictor peer such as Envoy or Consul's built-in proxy.
 """
 
-from typing import TYPE_CHECKING, Any, override
+from typing import TYPE_CHECKING, Any
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
@@ -32,21 +33,18 @@ class PeerChannel(SocketChannel):
         """Whether :meth:`start_forwarding` has been called. Until then, received data is buffered in ``early``."""
         self.lost = False
 
-    @override
     def data_received(self, data: bytes) -> None:
         if self.joined:
             super().data_received(data)
         else:
             self.early.append(data)
 
-    @override
     def eof_received(self) -> bool:
         if self.joined:
             return super().eof_received()
         self.early_eof = True
         return True
 
-    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = True
         super().connection_lost(exc)
@@ -86,7 +84,6 @@ class NonMuxChannel(PeerChannel):
         self.session_cache: SessionCache | None = None
         """Receives the TLS session when the connection ends, for the next connection to :attr:`cache_key`."""
 
-    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self.pool.pop(self, None)
         if self.session_cache is not None and self.cache_key is not None:

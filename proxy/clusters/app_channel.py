@@ -1,8 +1,9 @@
+# mypy: disable-error-code="explicit-override"
 """A connection to the local app for one call."""
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Protocol, override
+from typing import Any, Protocol
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.http.passive import PassiveHttpCounter
@@ -49,7 +50,6 @@ class AppChannel(SocketChannel):
         self._owner = owner
         self._waiter = waiter
 
-    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._open_channels.add(self)
@@ -58,7 +58,6 @@ class AppChannel(SocketChannel):
         elif self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    @override
     def connect_failed(self, error: OSError) -> None:
         """Report that the app did not accept the connection."""
         self._closing = True
@@ -68,7 +67,6 @@ class AppChannel(SocketChannel):
             self._waiter.set_exception(error)
         self._release()
 
-    @override
     def data_received(self, data: bytes) -> None:
         on_other_protocol = self.on_other_protocol
         if on_other_protocol is not None:
@@ -79,19 +77,16 @@ class AppChannel(SocketChannel):
             self.http_counter = None
         super().data_received(data)
 
-    @override
     def eof_received(self) -> bool:
         if self.http_counter is not None and not self._eof_out:
             self.http_counter.app_closed()
         return super().eof_received()
 
-    @override
     def write(self, data: Data) -> None:
         if self.http_counter is not None and not self.http_counter.request(data):
             self.http_counter = None
         super().write(data)
 
-    @override
     def write_eof(self) -> None:
         if self.http_counter is not None:
             self.http_counter.caller_closed()
@@ -102,7 +97,6 @@ class AppChannel(SocketChannel):
         http_counter = self.http_counter
         return http_counter.waiting(since) if http_counter is not None and self._eof_out else 0
 
-    @override
     def on_closed(self) -> None:
         if self.http_counter is not None:
             self.http_counter.ended()

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """The pool of HTTP/1.1 connections to a cluster's instances.
 
 Between Lictor sidecars, each connection is a stream of a multiplexed TLS session (mux).
@@ -5,7 +6,7 @@ Between Lictor sidecars, each connection is a stream of a multiplexed TLS sessio
 
 from collections.abc import Collection
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Instance, Key
@@ -97,7 +98,6 @@ class Http1Pool(Http1Source):
                 return idle.pop(index)[1]
         return None
 
-    @override
     def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         """Keep a connection for reuse if possible, and close those that have been idle for too long."""
         if is_retiring(server.channel) or instance.key not in self.cluster.keys:
@@ -113,7 +113,6 @@ class Http1Pool(Http1Source):
         while len(idle) > IDLE_MAX or (idle and idle[0][0] < now - IDLE_TIMEOUT_S):
             idle.pop(0)[1].close()
 
-    @override
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         """Return a connection to an instance that is ready, or None if :meth:`connect` is needed."""
         server = self.pop_idle(instance.key)
@@ -128,7 +127,6 @@ class Http1Pool(Http1Source):
         server.attach(handler)
         return server
 
-    @override
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         """Make a connection to an instance. Raises :class:`~proxy.errors.ConnectFailed`."""
         result = await self.cluster.connect(instance)

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Translates HTTP/1.1 requests for services that speak HTTP/2: each becomes a stream on a connection to an instance.
 
 To the client's connection (:mod:`proxy.router.h1`), the stream looks like an HTTP/1.1 connection that serves one
@@ -9,7 +10,7 @@ declares them in ``Trailer``.
 """
 
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 from httptools import HttpParserError, HttpRequestParser
@@ -134,7 +135,6 @@ class TranslatedRequest(ExchangeOwner):
 
     # ExchangeOwner: called by the connection
 
-    @override
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         fields = message.fields[1:]
         if status >= 200 and status not in (204, 304) and not self._is_head:
@@ -147,7 +147,6 @@ class TranslatedRequest(ExchangeOwner):
                 fields.append((b"content-length", b"0"))
         self._respond(b"HTTP/1.1 %d %b%b\r\n\r\n" % (status, reason_phrase(status), Headers(fields).block()), end=end)
 
-    @override
     def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         if self._paused:
             self._unacknowledged += flow_bytes
@@ -160,27 +159,21 @@ class TranslatedRequest(ExchangeOwner):
                 data += b"0\r\n\r\n"
         self._respond(data, end=end)
 
-    @override
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
         self._respond(b"0\r\n" + trailer_lines(trailers.fields) + b"\r\n" if self._chunked else b"", end=True)
 
-    @override
     def server_writable(self, exchange: StreamExchange) -> None:
         self._pump()
 
-    @override
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         self._fail(Truncated(f"the instance ended the request with the code {int(code)}"))
 
-    @override
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         self._fail(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
-    @override
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self._fail(error)
 
-    @override
     def flush(self) -> None:
         """Do nothing: everything is forwarded immediately."""
 
@@ -218,16 +211,13 @@ class Http1OverHttp2(Http1Source):
         self._cluster = cluster
         self._pool = pool
 
-    @override
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         connection = self._pool.ready(instance)
         return None if connection is None else self._connection_on(connection, handler)
 
-    @override
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         return self._connection_on(await self._pool.connect(instance), handler)
 
-    @override
     def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         server.close()
 

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """The pool of HTTP/2 connections to a cluster's instances.
 
 All of the app's connections to an upstream share the pool. Each pooled connection runs over a stream of the
@@ -7,7 +8,6 @@ multiplexed (mux) session between two Lictor sidecars, or directly over TLS to a
 import asyncio
 from collections.abc import Collection
 from functools import partial
-from typing import override
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import Cluster
@@ -83,7 +83,6 @@ class Http2Pool(Http2Source):
                 return connection
         return None
 
-    @override
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
         """Return a connection to the instance that can open a stream now, or None if :meth:`connect` is needed."""
         key = instance.key
@@ -116,7 +115,6 @@ class Http2Pool(Http2Source):
         ]
         return sum(counts) >= cluster.overrides.get(key.service, cluster.options).connections_max
 
-    @override
     def stream_ended(self) -> None:
         """Wake the requests that are waiting for a free stream."""
         if self._waiting:
@@ -124,7 +122,6 @@ class Http2Pool(Http2Source):
             for waiter in waiters:
                 _resolve(waiter)
 
-    @override
     def release_unused(self, server: Upstream) -> None:
         """Offer the unused stream to other requests."""
         self.stream_ended()
@@ -152,7 +149,6 @@ class Http2Pool(Http2Source):
         connection.endpoint.flush()
         return connection
 
-    @override
     async def connect(self, instance: Instance) -> Http2UpstreamConnection:
         """Return a connection that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         key = instance.key

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Translates HTTP/2 requests for services that speak HTTP/1.1. Each request gets its own pooled connection.
 
 The gateway itself responds to ``Expect: 100-continue``. Informational responses are forwarded, and so are the
@@ -7,7 +8,7 @@ Sources: RFC 9113, section 8 (connection-specific fields 8.2.2, cookies 8.2.3, r
 """
 
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 from librt.strings import BytesWriter
@@ -76,7 +77,6 @@ class TranslatedRequest(Upstream):
 
     # Upstream: called by the client's connection
 
-    @override
     def open(self, exchange: StreamExchange) -> bool:
         server = self.server
         if server is None or server.lost:
@@ -109,11 +109,9 @@ class TranslatedRequest(Upstream):
         lines.write(b"\r\nvia: 2.0 lictor\r\n\r\n")
         return b"".join([exchange.method, b" ", exchange.target, b" HTTP/1.1\r\nhost: ", host, lines.getvalue()])
 
-    @override
     def sendable_bytes(self, stream_id: int) -> int:
         return 0 if self._server_backpressure else _UNLIMITED
 
-    @override
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         if self._chunked:
             chunk = b"%x\r\n%b\r\n" % (len(data), bytes(data)) if data else b""
@@ -121,14 +119,12 @@ class TranslatedRequest(Upstream):
         else:
             self._send(data, end=end)
 
-    @override
     def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         if self._server_backpressure:
             return False
         self.send_data(stream_id, data, end=end)
         return True
 
-    @override
     def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
         self._send(b"0\r\n" + trailer_lines(trailers.fields) + b"\r\n" if self._chunked else b"", end=True)
 
@@ -142,14 +138,12 @@ class TranslatedRequest(Upstream):
         """Return how much of the response may wait for the client."""
         return MIN_WINDOW_BYTES if self._pool.cluster.memory.is_scarce else STREAM_WINDOW_BYTES
 
-    @override
     def acknowledge(self, stream_id: int, size: int) -> None:
         self._unacknowledged -= size
         if self._paused and self._unacknowledged <= self._window_bytes() // 2 and self.server is not None:
             self._paused = False
             self.server.channel.resume_reading()
 
-    @override
     def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
         if exchange.server is self:
             exchange.server = None
@@ -278,19 +272,16 @@ class Http2OverHttp1(Http2Source):
         self._pool = pool
         self._flusher = BatchFlusher(pool.cluster.poller)
 
-    @override
     def ready(self, instance: Instance) -> Upstream | None:
         request = TranslatedRequest(self._pool, instance, self._flusher)
         request.server = self._pool.ready(instance, request)
         return request if request.server is not None else None
 
-    @override
     async def connect(self, instance: Instance) -> Upstream:
         request = TranslatedRequest(self._pool, instance, self._flusher)
         request.server = await self._pool.connect(instance, request)
         return request
 
-    @override
     def release_unused(self, server: Upstream) -> None:
         if isinstance(server, TranslatedRequest):
             server.abandon()

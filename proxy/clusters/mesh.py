@@ -1,9 +1,9 @@
+# mypy: disable-error-code="explicit-override"
 """The cluster behind an upstream: instances of mesh services, reached over mTLS."""
 
 import asyncio
 import random
 from time import monotonic
-from typing import override
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.channels.socket_channel import dial_with_poller
@@ -138,15 +138,12 @@ class MeshCluster(Cluster):
             removed_keys if old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id] else []
         )
 
-    @override
     def ready_session(self, instance: Instance) -> MuxSession | None:
         return self.sessions.ready(instance.key)
 
-    @override
     def silent_since(self, instance: Instance) -> float:
         return self.sessions.reconnector.silent_since.get(instance.key, monotonic())
 
-    @override
     async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
         key, options = instance.key, instance.owner.options
         if options is not LOCAL_APP_OPTIONS:
@@ -167,7 +164,6 @@ class MeshCluster(Cluster):
             raise ConnectFailed("app-down", text) from error
         return channel
 
-    @override
     def count(self, name: str, reason: str = "") -> None:
         destination = self._spec.destination if self._spec is not None else ""
         extra = {"reason": reason} if reason else {}

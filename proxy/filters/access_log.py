@@ -1,6 +1,5 @@
+# mypy: disable-error-code="explicit-override"
 """Reports each finished request to the access log, the span exporter and taps."""
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -20,7 +19,6 @@ class AccessLogFilter(Filter):
         self._inbound = context.router is None
         self._ingress = context.ingress is not None
 
-    @override
     def on_end(self, exchange: Exchange) -> None:
         trace, head = exchange.trace, exchange.received
         if trace is not None and head.grpc:

@@ -1,7 +1,8 @@
+# mypy: disable-error-code="explicit-override"
 """Responds to ACME HTTP-01 challenges (RFC 8555, section 8.3) before any route applies."""
 
 from collections.abc import Mapping
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -21,7 +22,6 @@ class AcmeChallengeFilter(Filter):
             for path, response in challenges.items()
         }
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         return self._replies.get(exchange.target)
 

@@ -1,10 +1,9 @@
+# mypy: disable-error-code="explicit-override"
 """Removes the headers that carry JWT claims from requests, so that no caller can forge them.
 
 A gateway may send the claim headers that it sets itself, because it strips them from its clients' requests. A
 peer's service is never such a gateway, whatever its name.
 """
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -20,14 +19,12 @@ class ClaimHeadersFilter(Filter):
         self._from_others = HeaderNames(names)
         self._from_gateways = {gateway: HeaderNames(names - own) for gateway, own in gateways.items()}
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         names = self._from_others
         if self._from_gateways and not exchange.client.identity.peer:
             names = self._from_gateways.get(exchange.client.identity.service.lower(), names)
         exchange.headers = exchange.headers.without(names)
 
-    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not self._from_others.includes(name)
 

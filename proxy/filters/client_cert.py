@@ -1,9 +1,8 @@
+# mypy: disable-error-code="explicit-override"
 """Tells the app who is calling, in Envoy's ``X-Forwarded-Client-Cert`` header.
 
 The codecs strip any such header that the caller sends.
 """
-
-from typing import override
 
 from proxy.authz.client_cert import client_cert_header
 from proxy.filters.context import FilterContext
@@ -37,7 +36,6 @@ class ClientCertFilter(Filter):
     def __init__(self, own_uri: str) -> None:
         self._own_uri = own_uri
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         exchange.headers = exchange.headers.plus(headers_for(exchange.client, self._own_uri))
 

@@ -1,6 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """Limits each ingress client to a fair share of the requests in flight at a listener."""
 
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -17,7 +18,6 @@ class ClientConcurrencyFilter(Filter):
     def __init__(self, shares: FairShares) -> None:
         self._shares = shares
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         client = client_of(exchange.client_address)
         if not self._shares.acquire(client):
@@ -25,7 +25,6 @@ class ClientConcurrencyFilter(Filter):
         exchange.counted_client = client
         return None
 
-    @override
     def on_close(self, exchange: Exchange) -> None:
         if exchange.counted_client is not None:
             self._shares.release(exchange.counted_client)

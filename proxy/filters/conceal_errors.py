@@ -1,7 +1,8 @@
+# mypy: disable-error-code="explicit-override"
 """Keeps the names of services and instances out of the local replies that ingress clients get."""
 
 import logging
-from typing import Final, override
+from typing import Final
 
 from proxy.authz.gateways import TrustedGateways
 from proxy.filters.context import FilterContext
@@ -38,7 +39,6 @@ class ConcealAtGateway(Filter):
     def __init__(self) -> None:
         self._log = BurstLog(log)
 
-    @override
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
         if reply.status == 503 and not reply.reason.public and reply.reason is not CIRCUIT_BREAKER:
             self._log.warning(f"an ingress request got a 503: {reply.message}")
@@ -51,7 +51,6 @@ class ConcealBehindGateway(Filter):
     def __init__(self, gateways: TrustedGateways) -> None:
         self._gateways = gateways
 
-    @override
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
         forwarded = self._gateways.client_address(exchange.client.identity, exchange.received.headers)
         return _concealed(reply) if forwarded else reply

@@ -1,6 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """CORS at an ingress gateway. It runs before authentication, because preflight requests carry no credentials."""
 
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -19,7 +20,6 @@ class CorsFilter(Filter):
     def __init__(self, router: Router) -> None:
         self._router = router
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
         if exchange.method != b"OPTIONS" or routing is None:
@@ -39,7 +39,6 @@ class CorsFilter(Filter):
         exchange.set_filter_state(self, policy.preflight(exchange.headers))
         return LocalReply(204, CORS_PREFLIGHT, "CORS preflight", body=b"")
 
-    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         policy = exchange.route.cors if exchange.route is not None else None
         if policy is not None:

@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """Admits requests without mTLS, but only for the paths that a service exposes."""
 
 from collections.abc import Callable
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -17,11 +17,9 @@ class ExposedPathsFilter(Filter):
         message = f"{service!r} exposes no such path: without mTLS it serves only its exposed paths"
         self._not_found = LocalReply(404, PATH_NOT_EXPOSED, message)
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         return None if self._is_exposed(exchange.target.partition(b"?")[0].decode("latin-1")) else self._not_found
 
-    @override
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         return self.on_request(exchange)
 

@@ -1,10 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Fault injection: delays and errors for some requests, until a set time."""
 
 import asyncio
 import random
 import time
 from collections.abc import Callable, Iterable
-from typing import override
 
 from proxy.authz import Request
 from proxy.filters.context import FilterContext
@@ -55,7 +55,6 @@ class FaultFilter(Filter):
                 return item
         return None
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         caller = exchange.client.identity.source
         choice = self.pick(exchange.request(), caller)

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Sanitizes requests from outside the mesh, and tells the app who the client is.
 
 Apps may trust a gateway's forwarding headers, so any that the client sent are removed, unless the client is a trusted
@@ -7,7 +8,7 @@ Sources: RFC 9110 (7.2 Host, 7.4 and 15.5.20 misdirected requests), RFC 9113 (9.
 """
 
 import re
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
@@ -61,7 +62,6 @@ def public_host(exchange: Exchange) -> bytes:
 class ForwardedHeadersFilter(Filter):
     """Normalizes the request, and replaces its forwarding headers with the gateway's own."""
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         client, received = exchange.client, exchange.received
         assert isinstance(client, IngressClient)
@@ -83,7 +83,6 @@ class ForwardedHeadersFilter(Filter):
         exchange.headers = headers.plus(added_headers)
         return None
 
-    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not FORWARDING_HEADERS.includes(name) and not OVERRIDE_NAMES.includes(name)
 

@@ -1,6 +1,5 @@
+# mypy: disable-error-code="explicit-override"
 """Adds, sets and removes the request and response headers that the route specifies."""
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -11,13 +10,11 @@ from proxy.message.head import ResponseHead
 class HeaderEditsFilter(Filter):
     """Applies the route's header edits. Response edits also apply to local replies."""
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         if exchange.route is not None:
             for edit in exchange.route.request_edits:
                 exchange.headers = edit.apply(exchange.headers)
 
-    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         if exchange.route is not None:
             for edit in exchange.route.request_edits:
@@ -25,7 +22,6 @@ class HeaderEditsFilter(Filter):
                     return False
         return True
 
-    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         if exchange.route is not None:
             for edit in exchange.route.response_edits:

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
 If an intention has L7 permissions, request trailers are dropped, because they arrive after the decision.
@@ -5,7 +6,6 @@ If the permissions match on paths, and do not allow every interpretation of one,
 """
 
 from functools import partial
-from typing import override
 
 from proxy.authz import Decision, Request
 from proxy.filters.client_cert import headers_for, own_uri_of
@@ -29,7 +29,6 @@ class IntentionsFilter(Filter):
         self._service = service
         self._authorizer = authorizer
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         request = exchange.request()
         request.normalization = self._normalization
@@ -51,11 +50,9 @@ class IntentionsFilter(Filter):
         exchange.verified_request = request
         return None
 
-    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not OVERRIDE_NAMES.includes(name)
 
-    @override
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now need the normalized target, the app must have received that."""
         request, sent_target = exchange.verified_request, exchange.authorized_target

@@ -1,10 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Verifies the JWT that a gateway's route requires, and passes its claims to the app.
 
 JWTs that intentions require are verified during authorization (:mod:`proxy.filters.intentions`).
 """
 
 from functools import partial
-from typing import override
 
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.filters.context import FilterContext
@@ -22,7 +22,6 @@ class JwtFilter(Filter):
         self._router = context.router
         self._on_rejected = context.on_rejected
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         route = exchange.route
         if route is None:

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Traffic mirroring: selects the requests that are also sent to other services (:mod:`proxy.router.mirror`).
 
 The mirrored request is sent after the original has its response, so it can neither delay nor fail the original.
@@ -6,7 +7,7 @@ The mirrored request is sent after the original has its response, so it can neit
 import random
 import time
 from collections.abc import Callable, Iterable
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import BodyCopy, Exchange
@@ -44,7 +45,6 @@ class MirrorFilter(Filter):
         ]
         self._mirrors, self._random, self._clock = mirrors, random, clock
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         route_mirrors = exchange.route.mirrors if exchange.route is not None else ()
         if not (route_mirrors or self._rules):
@@ -65,7 +65,6 @@ class MirrorFilter(Filter):
             exchange.set_filter_state(self, MirroredRequest(tuple(dict.fromkeys(services)), head))
             exchange.body_copy = BodyCopy(BODY_BYTES_MAX)
 
-    @override
     def on_end(self, exchange: Exchange) -> None:
         request, copy = exchange.filter_state(self), exchange.body_copy
         if not isinstance(request, MirroredRequest) or copy is None:

@@ -1,10 +1,11 @@
+# mypy: disable-error-code="explicit-override"
 """Replies with a 421 to requests whose ``Host`` belongs to another listener on the same port.
 
 A TLS connection belongs to the listener that its SNI selected, and has passed only that listener's client validation.
 Clients retry a 421 on a new connection (RFC 9110, section 15.5.20).
 """
 
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -24,7 +25,6 @@ class MisdirectedFilter(Filter):
         self._own = own
         self._hostnames = hostnames
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         hostname = self._hostnames.match_authority(exchange.received.authority)
         return None if hostname is None or hostname == self._own else _MISDIRECTED

@@ -1,7 +1,8 @@
+# mypy: disable-error-code="explicit-override"
 """Replies with a 404 to ingress requests that match no route with a destination."""
 
 import time
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -18,7 +19,6 @@ class NoRouteFilter(Filter):
     def __init__(self, history: RouteHistory | None) -> None:
         self._history = history
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         if exchange.route is None or exchange.route.service:
             return None

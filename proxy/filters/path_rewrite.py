@@ -1,6 +1,5 @@
+# mypy: disable-error-code="explicit-override"
 """Rewrites a request's host and path. A path that would traverse out of its new prefix is rejected."""
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
@@ -13,7 +12,6 @@ from proxy.message.local_reply import LocalReply
 class PathRewriteFilter(Filter):
     """Applies the route's ``PrefixRewrite`` or ``URLRewrite``."""
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route = exchange.route
         if route is not None and route.host_rewrite:

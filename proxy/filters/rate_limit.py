@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """Applies rate limits (:mod:`proxy.limits.rate_limiter`) to each request."""
 
 from time import monotonic
-from typing import override
 
 from proxy.authz.gateways import TrustedGateways
 from proxy.filters.context import FilterContext
@@ -20,7 +20,6 @@ class RateLimitFilter(Filter):
         self._gateways = TrustedGateways(context.trust)
         self._on_rejected = context.on_rejected
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         caller = exchange.client.identity
         address = exchange.client_address or self._gateways.client_address(caller, exchange.headers)

@@ -1,6 +1,5 @@
+# mypy: disable-error-code="explicit-override"
 """Redirects ingress clients, as the route specifies."""
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.filters.forwarded_headers import public_host
@@ -37,7 +36,6 @@ def _port_suffix(scheme: str, port: str) -> str:
 class RedirectFilter(Filter):
     """Replies with the route's redirect."""
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route = exchange.route
         if route is None or route.redirect is None:

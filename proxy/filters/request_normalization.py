@@ -1,10 +1,11 @@
+# mypy: disable-error-code="explicit-override"
 """Applies the ``RequestNormalization`` actions of the ``mesh`` configuration entry, before any rule is matched.
 
 Source: the options of the same names in Envoy's HTTP connection manager, which Consul sets.
 """
 
 import re
-from typing import Final, override
+from typing import Final
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -41,7 +42,6 @@ class RequestNormalizationFilter(Filter):
         self._escaped_slashes = "" if settings.escaped_slashes == KEEP_UNCHANGED else settings.escaped_slashes
         self._underscores = settings.underscores
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         if self._underscores and any(b"_" in name for name, _ in exchange.headers.fields()):
             if self._underscores != DROP_HEADER:
@@ -65,7 +65,6 @@ class RequestNormalizationFilter(Filter):
             exchange.target = path + mark + query
         return None
 
-    @override
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
         return not self._underscores or b"_" not in name
 

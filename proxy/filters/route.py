@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Selects the request's route. The later filters and the router follow its settings.
 
 Apps interpret some paths in different ways. A gateway forwards a path unchanged if every interpretation selects the
@@ -5,7 +6,7 @@ same rule and stays inside that rule's prefix. Any other path is normalized, or 
 normalized form.
 """
 
-from typing import Final, override
+from typing import Final
 
 from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path, plain_path_length
 from proxy.filters.context import FilterContext
@@ -47,7 +48,6 @@ class RouteFilter(Filter):
         self._limiter = limiter
         self._normalizes = normalizes
 
-    @override
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
         if routing is None:

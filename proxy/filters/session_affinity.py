@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """Session affinity: hashes the request for a hashing load balancer, and sets the affinity cookie."""
 
 import random
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -15,7 +15,6 @@ from proxy.router.route import PlanRoute
 class SessionAffinityFilter(Filter):
     """Applies the hash policies of the route's destination."""
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         route = exchange.route
         if not isinstance(route, PlanRoute) or not route.destination.hash_policies:
@@ -25,7 +24,6 @@ class SessionAffinityFilter(Filter):
         if cookies:
             exchange.set_filter_state(self, headers_of([(b"Set-Cookie", cookie.encode()) for cookie in cookies]))
 
-    @override
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         cookies = exchange.filter_state(self)
         if isinstance(cookies, Headers):

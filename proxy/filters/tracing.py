@@ -1,6 +1,5 @@
+# mypy: disable-error-code="explicit-override"
 """Distributed tracing: starts a span for the request, and forwards the request as that span's child."""
-
-from typing import override
 
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
@@ -15,7 +14,6 @@ class TracingFilter(Filter):
         self._tracer = tracer
         self._inbound = inbound
 
-    @override
     def on_request(self, exchange: Exchange) -> None:
         trace = exchange.trace = self._tracer.begin(exchange.headers)
         if trace is not None:

@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """An exchange: one request and its response, for every HTTP version."""
 
 import asyncio
-from typing import override
 
 from proxy.authz.request import Request
 from proxy.http.body import BodyTransform
@@ -111,7 +111,6 @@ class Exchange(RequestView):
         self.scheme = head.scheme
         self.upgrade = head.upgrade
 
-    @override
     def forwarded_headers(self) -> Headers:
         """Return the headers with those of an upgrade, which the codec keeps apart and forwards too."""
         if len(self.upgrade) == 0:

@@ -1,9 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Connections from the local app to the listener of an HTTP upstream."""
 
 import asyncio
 from collections.abc import Callable
 from time import monotonic
-from typing import Any, override
+from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
@@ -46,7 +47,6 @@ class HttpAppConnection(SocketChannel):
         self._stats = telemetry.stats
         self._codec: DownstreamConnection | None = None
 
-    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._stats.total += 1
@@ -66,7 +66,6 @@ class HttpAppConnection(SocketChannel):
     def _serve(self, http2: bool) -> None:
         self._codec = self._serve_http(self, http2)
 
-    @override
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received

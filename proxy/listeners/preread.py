@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Reads the data needed to select a listener: the PROXY protocol header and the TLS ClientHello's SNI.
 
 The header is consumed. The ClientHello is only peeked at, and stays in the socket for whoever serves the connection.
@@ -7,7 +8,7 @@ import os
 import select
 import socket
 from collections.abc import Callable
-from typing import Any, Final, override
+from typing import Any, Final
 
 from proxy.net.hello import BadClientHello, server_name
 from proxy.net.mypyc_hints import mypyc_attr
@@ -80,7 +81,6 @@ class Preread(Handler):
             self._poller.remove(self.accepted.fd)
             done(self, error)
 
-    @override
     def on_ready(self, events: int) -> None:
         if self._done is None:
             return
@@ -96,7 +96,6 @@ class Preread(Handler):
         elif events & _ENDED:
             self.stop(ConnectionAbortedError("peer closed the connection"))
 
-    @override
     def on_failure(self, error: Exception) -> None:
         self.stop(error)
 
@@ -112,7 +111,6 @@ class Preread(Handler):
 class ProxyHeaderPreread(Preread):
     """Consumes the PROXY protocol header."""
 
-    @override
     def _read(self) -> bool:
         header, accepted = parse_header(self._peek(HEADER_BYTES_MAX)), self.accepted
         if header is None:
@@ -126,7 +124,6 @@ class ProxyHeaderPreread(Preread):
 class ServerNamePreread(Preread):
     """Finds the SNI."""
 
-    @override
     def _read(self) -> bool:
         name = server_name(self._peek(HELLO_PEEK_BYTES))
         if name is not None:

@@ -1,6 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """An ingress TCP connection whose app learns the client's address from a PROXY protocol header."""
 
-from typing import Any, override
+from typing import Any
 
 from proxy.listeners.preread import AcceptedSocket
 from proxy.net.proxy_protocol import header_v1, header_v2
@@ -18,7 +19,6 @@ class ProxiedConnection(AppConnection):
         self._server_name = accepted.server_name
         super().__init__(calls)
 
-    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self.call.write(self._header(transport.get_extra_info("ssl_object")))

@@ -1,9 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Joins two TCP connections, and copies their bytes unchanged."""
 
 import asyncio
 import os
 from collections.abc import Callable
-from typing import Final, override
+from typing import Final
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.net.channel import join
@@ -22,13 +23,11 @@ class Leg(SocketChannel):
         self._relay: Relay | None = relay
         self._is_next_hop = is_next_hop
 
-    @override
     def eof_received(self) -> bool:
         if self._is_next_hop and self._relay is not None:
             self._relay.close_when_silent(-1)
         return super().eof_received()
 
-    @override
     def on_closed(self) -> None:
         relay, self._relay = self._relay, None
         if relay is not None:

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Local replies: responses that the proxy generates itself instead of forwarding the request.
 
 Each response has an *origin*, a label in metrics and the access log that tells where it came from: the app, or one of
@@ -5,7 +6,7 @@ the categories of local replies below.
 """
 
 import json
-from typing import Final, override
+from typing import Final
 from urllib.parse import quote
 
 from proxy.message.headers import NO_HEADERS, HeaderNames, Headers, headers_of
@@ -34,7 +35,6 @@ class Reason:
         self.public = public
         """Whether the message may be shown to ingress clients: it names nothing inside the mesh."""
 
-    @override
     def __repr__(self) -> str:
         return self.code
 
@@ -121,7 +121,6 @@ class LocalReply:
         self.refusal_kind = ""
         """The value of a `raftstate.model.proxy.traffic.RefusalKind`, if one applies."""
 
-    @override
     def __repr__(self) -> str:
         return f"LocalReply({self.status}, {self.reason.code}, {self.message!r})"
 

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Channels: byte pipes with a callback interface or a coroutine interface.
 
 :class:`Channel` is for the hot path. When two channels are joined (:func:`join`), what arrives at one is written to
@@ -8,7 +9,7 @@ the other, with backpressure, half-close and abort propagated. Sockets and mux s
 
 import asyncio
 from collections import deque
-from typing import Final, Protocol, override
+from typing import Final, Protocol
 
 from proxy.errors import StreamClosed
 
@@ -77,7 +78,6 @@ class Discard(_NoPeer):
     def __init__(self) -> None:
         self.size = 0
 
-    @override
     def write(self, data: Data) -> None:
         self.size += len(data)
 

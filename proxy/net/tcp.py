@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """TCP transports on a :class:`~proxy.net.poller.Poller`, with the interface of asyncio's.
 
 They are cheaper than the event loop's. A connection is registered with epoll only once, and each read or write
@@ -17,7 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import islice
 from time import monotonic
-from typing import Any, Final, override
+from typing import Any, Final
 
 from proxy.net.closing import STALL_S
 from proxy.net.happy_eyeballs import KEEPALIVE as KEEPALIVE
@@ -243,7 +244,6 @@ class TcpTransport(Handler):
 
     # Handler: called by the poller
 
-    @override
     def on_ready(self, events: int) -> None:
         state = self._state
         # On an outgoing connection, every event also has the writable bit set.
@@ -302,15 +302,12 @@ class TcpTransport(Handler):
             if self._state == _OPEN and events & ~_OUT:
                 self._readable(events)
 
-    @override
     def on_failure(self, error: Exception) -> None:
         self.end(error)
 
-    @override
     def finish(self) -> None:
         self.abort()
 
-    @override
     def check_peer(self, silence_ms: int = PEER_CHECK_MS) -> None:
         if self._state != _OPEN and self._state != _CLOSING:
             return

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """TLS transports on a :class:`~proxy.net.tcp.TcpTransport`, with the same interface as asyncio's.
 
 They differ from asyncio's in performance and in how they close:
@@ -11,7 +12,7 @@ They differ from asyncio's in performance and in how they close:
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
-from typing import Any, Final, override
+from typing import Any, Final
 
 from proxy.net.poller import Poller
 from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
@@ -172,13 +173,11 @@ class TlsTransport(TransportProtocol):
 
     # TransportProtocol: called by the TCP connection
 
-    @override
     def connection_made(self, transport: Any) -> None:
         self.has_connected = True
         if not self._server:  # a server has nothing to do before the ClientHello
             self._continue_handshake()
 
-    @override
     def data_received(self, data: bytes) -> None:
         if self._closing or self._peer_ended:
             # Data is ignored after the peer has closed its side (RFC 8446, section 6.1), and while we are closing.
@@ -278,7 +277,6 @@ class TlsTransport(TransportProtocol):
         self._closing = True
         self._tcp.end(error)
 
-    @override
     def eof_received(self) -> bool:
         self._handle_eof(notified=False)
         return True  # keep it open: close() ends it
@@ -297,12 +295,10 @@ class TlsTransport(TransportProtocol):
             if not (keep_open and notified) or self._wrote_eof:
                 self.close()
 
-    @override
     def connect_failed(self, error: OSError) -> None:
         """Handle a failure to connect."""
         self.connection_lost(error)
 
-    @override
     def connection_lost(self, exc: Exception | None) -> None:
         if self._in_handshake:
             self._handshake_failed(exc or ConnectionAbortedError("connection was lost"))
@@ -311,12 +307,10 @@ class TlsTransport(TransportProtocol):
             protocol, self._protocol = self._protocol, NO_PROTOCOL  # breaks the cycle, as in TcpTransport
             protocol.connection_lost(exc)
 
-    @override
     def pause_writing(self) -> None:
         if not self._in_handshake:
             self._protocol.pause_writing()
 
-    @override
     def resume_writing(self) -> None:
         if not self._in_handshake:
             self._protocol.resume_writing()

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Forwards requests from the mesh to an external service, through the same kind of router as any other cluster.
 
 Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request's stream is reset
@@ -5,7 +6,6 @@ instead of getting a 503, so that the caller's sidecar can try another gateway.
 """
 
 from collections.abc import Callable, Collection
-from typing import override
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.external.cluster import ExternalCluster
@@ -95,19 +95,16 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         self._denial: LocalReply | None = None
         """The reply to the active request, if its caller may not reach its host."""
 
-    @override
     def _picker_for(self, exchange: Exchange) -> InstancePicker | None:
         picker = self._caller.picker_for(exchange)
         self._denial = picker.denial if isinstance(picker, _NoHost) else None
         return picker
 
-    @override
     def _connect(self, message: Message) -> None:
         if self._server is not None and is_retiring(self._server.channel):
             self._drop_server()  # a connection pinned by NTLM or similar bypasses the pool's own check
         super()._connect(message)
 
-    @override
     def _send(self, message: Message, server: UpstreamConnection) -> None:
         attempts, exchange, replay, head = self._attempts, self._exchange, self._replay, message.head
         assert attempts is not None
@@ -121,23 +118,19 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         self._caller.stats.bytes_out += sum(map(len, replay))
         super()._send(message, server)
 
-    @override
     def _store_for_replay(self, pieces: list[bytes]) -> None:
         self._caller.stats.bytes_out += sum(map(len, pieces))
         super()._store_for_replay(pieces)
 
-    @override
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         self._caller.stats.bytes_in += sum(map(len, pieces))
         super().response_output(server, pieces)
 
-    @override
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         if server.request_count == 1:  # otherwise the server may just have closed an idle connection
             self._bad_response = describe_failure(error, started=server.response_began)
         return super()._retry(server, error, message)
 
-    @override
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
         if reply.reason is not UPSTREAM_UNAVAILABLE:
             super()._reply(reply, close=close)
@@ -150,12 +143,10 @@ class EgressHttp1Connection(RoutedHttp1Connection):
             self._caller.stream.reset(frames.APP_DOWN, f"app cannot be reached: {reply.message}")
             self._finish()
 
-    @override
     def _bad_gateway(self, failure: str) -> None:
         super()._bad_gateway(failure)
         self._caller.report_bad_response(failure)
 
-    @override
     def _close_exchange(self) -> None:
         self._bad_response = ""
         super()._close_exchange()
@@ -171,14 +162,12 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         self._caller = client
         super().__init__(manager, client, router)
 
-    @override
     def _picker_for(self, exchange: StreamExchange) -> InstancePicker | None:
         picker = self._caller.picker_for(exchange)
         if isinstance(picker, _NoHost) and picker.denial is not None:
             exchange.set_filter_state(self, picker.denial)
         return picker
 
-    @override
     def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         assert attempts.instance is not None
         cluster = self._router.cluster
@@ -189,33 +178,27 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         self._caller.stats.bytes_out += fields.size
         super()._start(exchange, attempts, server)
 
-    @override
     def _request_data(self, exchange: StreamExchange, event: DataReceived) -> None:
         self._caller.stats.bytes_out += len(event.data)
         super()._request_data(exchange, event)
 
-    @override
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         self._caller.stats.bytes_in += message.size
         super().response_began(exchange, status, message, end=end)
 
-    @override
     def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         self._caller.stats.bytes_in += len(data)
         super().response_data(exchange, data, flow_bytes, end=end)
 
-    @override
     def _connect_failed(self, exchange: RoutedExchange, attempts: Attempts, error: Exception) -> None:
         if isinstance(error, ConnectFailed) and error.cause == "lost":  # connected, but it does not speak HTTP/2
             exchange.set_filter_state(self, str(error))
         super()._connect_failed(exchange, attempts, error)
 
-    @override
     def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
         exchange.set_filter_state(self, describe_failure(error, started=False))
         super()._server_lost(exchange, error)
 
-    @override
     def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
         unavailable, failure = reply.reason is UPSTREAM_UNAVAILABLE, exchange.filter_state(self)
         if isinstance(failure, str) and (unavailable or reply.reason is UPSTREAM_FAILED):

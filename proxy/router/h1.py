@@ -1,9 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Forwards HTTP/1.1 requests to a cluster: each is load balanced separately, on pooled connections.
 
 :mod:`proxy.router.attempts` makes the decisions; this module moves the request between connections.
 """
 
-from typing import Final, override
+from typing import Final
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.h1_pool import Http1Source
@@ -49,7 +50,6 @@ class RoutedHttp1Connection(Http1Connection):
         self._pinned: Key | None = None
         """The instance that the client is pinned to after connection-based authentication."""
 
-    @override
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router
         protocol = exchange.route.protocol if exchange.route is not None else ""
@@ -69,7 +69,6 @@ class RoutedHttp1Connection(Http1Connection):
         """Return what picks the instances of a request, unless its route decides."""
         return None
 
-    @override
     def _connect(self, message: Message) -> None:
         attempts = self._attempts
         assert attempts is not None
@@ -103,7 +102,6 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
             self._advance()
 
-    @override
     def _half_close_upstream(self) -> None:
         super()._half_close_upstream()
         if self._attempts is not None:
@@ -171,7 +169,6 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
             self._advance()
 
-    @override
     def _should_discard(self, head: Http1Response) -> bool:
         attempts = self._attempts
         if attempts is None:
@@ -183,13 +180,11 @@ class RoutedHttp1Connection(Http1Connection):
             head.headers = head.headers.without(DENIAL_MARK)
         return attempts.should_retry_status(head.status, b"", replayable=self._replay is not None)
 
-    @override
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         if server is self._server and self._attempts is not None:
             self._attempts.responded(101)
         super().response_switched(server, rest)
 
-    @override
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         attempts, replayable = self._attempts, self._replay is not None
         if attempts is None:
@@ -210,7 +205,6 @@ class RoutedHttp1Connection(Http1Connection):
         self._continue(message, attempts.retry_lost(failure, may_repeat_instance=stale))
         return True
 
-    @override
     def _retry_timeout(self, message: Message, expired: int) -> bool:
         attempts = self._attempts
         if attempts is None or not attempts.should_retry_timeout(expired, replayable=self._replay is not None):
@@ -218,7 +212,6 @@ class RoutedHttp1Connection(Http1Connection):
         self._next_attempt(message)
         return True
 
-    @override
     def _release_server(self, server: UpstreamConnection, status: int) -> None:
         attempts = self._attempts
         instance = attempts.instance if attempts is not None else None
@@ -234,12 +227,10 @@ class RoutedHttp1Connection(Http1Connection):
                     server.channel.resume_reading()  # nothing else would, and its next request would stall
                 self._source.put_idle(instance, server)
 
-    @override
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
         self._count_if_undelivered(reply)
         super()._reply(reply, close=close)
 
-    @override
     def _record_end(self, status: int, origin: str) -> None:
         self._count_if_undelivered(None)
         super()._record_end(status, origin)
@@ -249,7 +240,6 @@ class RoutedHttp1Connection(Http1Connection):
         if attempts is not None and exchange is not None and self._active is not None:
             attempts.count_if_undelivered(exchange, reply)
 
-    @override
     def _close_exchange(self) -> None:
         exchange = self._exchange
         super()._close_exchange()
@@ -262,7 +252,6 @@ class RoutedHttp1Connection(Http1Connection):
 class TranslatedHttp1Connection(RoutedHttp1Connection):
     """A connection whose requests are sent as HTTP/2, whatever their routes specify."""
 
-    @override
     def _connect(self, message: Message) -> None:
         self._source = self._pools.for_http1("http2")
         super()._connect(message)

@@ -1,7 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """Forwards HTTP/1.1 requests to the app behind this proxy, on one app connection per client connection."""
 
 import asyncio
-from typing import override
 
 from proxy.errors import ProxyError
 from proxy.http.exchange import Exchange
@@ -36,12 +36,10 @@ class AppHttp1Connection(Http1Connection):
         """Send the next request on a new connection, because the app's address has changed."""
         self._app_moved = True
 
-    @override
     def _route(self, message: Message, exchange: Exchange) -> None:
         exchange.timeouts = app_timeouts(self._manager.options, exchange.started)
         self._start_forwarding(message, exchange)
 
-    @override
     def _connect(self, message: Message) -> None:
         server = self._server
         if server is not None and server.reusable and not self._app_moved:
@@ -81,7 +79,6 @@ class AppHttp1Connection(Http1Connection):
             self._send(message, server)
         self._advance()
 
-    @override
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         head = message.head
         assert head is not None
@@ -95,11 +92,9 @@ class AppHttp1Connection(Http1Connection):
             return True
         return False
 
-    @override
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
         super()._reply(reply if isinstance(self._channel, MuxStream) else reply.marked_for_envoy(), close=close)
 
-    @override
     def _bad_gateway(self, failure: str) -> None:
         is_abandoned = self._exchange is not None and self._exchange.is_abandoned
         super()._bad_gateway(failure)

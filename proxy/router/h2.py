@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Forwards HTTP/2 requests to a cluster: each stream is load balanced separately, on shared connections.
 
 :mod:`proxy.router.attempts` makes the decisions; this module moves the stream between connections. A request that was
@@ -5,7 +6,6 @@ not processed (RFC 9113, sections 6.8 and 8.7) and cannot be replayed is reset w
 """
 
 from time import monotonic
-from typing import override
 
 from h2.errors import ErrorCodes
 
@@ -48,11 +48,9 @@ class RoutedHttp2Connection(Http2Connection):
         self._router = router
         super().__init__(manager, client)
 
-    @override
     def _new_exchange(self, stream_id: int) -> StreamExchange:
         return RoutedExchange(self, stream_id, self._router)
 
-    @override
     def _route(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)
         router = exchange.router
@@ -152,7 +150,6 @@ class RoutedHttp2Connection(Http2Connection):
             self._connect(exchange, attempts)
             self.flush()
 
-    @override
     def _retry_timeout(self, exchange: StreamExchange, expired: int) -> bool:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
@@ -163,7 +160,6 @@ class RoutedHttp2Connection(Http2Connection):
 
     # ExchangeOwner
 
-    @override
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
@@ -183,7 +179,6 @@ class RoutedHttp2Connection(Http2Connection):
                 attempts.grpc_response_began()
         super().response_began(exchange, status, message, end=end)
 
-    @override
     def _response_sent(self, exchange: StreamExchange) -> None:
         if exchange.received.grpc and exchange.origin == APP:
             assert isinstance(exchange, RoutedExchange)
@@ -191,7 +186,6 @@ class RoutedHttp2Connection(Http2Connection):
                 exchange.attempts.responded(exchange.status, exchange.grpc_status)
         super()._response_sent(exchange)
 
-    @override
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
@@ -205,7 +199,6 @@ class RoutedHttp2Connection(Http2Connection):
             failure = f"{exchange.instance} accepts no more requests"
             self._continue(exchange, attempts, attempts.not_processed(failure, uses_attempt=not free_retry))
 
-    @override
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
@@ -214,7 +207,6 @@ class RoutedHttp2Connection(Http2Connection):
         else:
             super().server_reset(exchange, code)
 
-    @override
     def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
@@ -231,25 +223,21 @@ class RoutedHttp2Connection(Http2Connection):
         else:
             self._reply(exchange, self._manager.bad_gateway(failure, exchange.service_name("")))
 
-    @override
     def _response_interrupted(self, exchange: StreamExchange, error: Exception | None) -> None:
         failure = str(error) if isinstance(error, StreamError) else "the connection to the instance was lost"
         service = exchange.service_name(self._options.service)
         self._end_early(exchange, LocalReply(503, RESPONSE_INTERRUPTED, f"{service!r}: {failure}"))
 
-    @override
     def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
         if isinstance(exchange, RoutedExchange) and exchange.attempts is not None:
             exchange.attempts.count_if_undelivered(exchange, reply)
         super()._reply(exchange, reply)
 
-    @override
     def _record_abort(self, exchange: StreamExchange, origin: str = ABORTED, status: int = 0) -> None:
         if isinstance(exchange, RoutedExchange) and exchange.attempts is not None:
             exchange.attempts.count_if_undelivered(exchange, None)
         super()._record_abort(exchange, origin, status)
 
-    @override
     def _exchange_ended(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)
         if exchange.attempts is not None:

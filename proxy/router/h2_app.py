@@ -1,8 +1,9 @@
+# mypy: disable-error-code="explicit-override"
 """Forwards HTTP/2 requests to the app behind this proxy, on connections that belong to the client's connection."""
 
 import asyncio
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from proxy.errors import ProxyError
 from proxy.http.errors import describe_failure
@@ -51,7 +52,6 @@ class AppHttp2Connection(Http2Connection):
         self._app_connections.append(app)
         app.attach(channel)
 
-    @override
     def _route(self, exchange: StreamExchange) -> None:
         exchange.timeouts = app_timeouts(self._manager.options, self.now)
         if not exchange.no_body:
@@ -97,13 +97,11 @@ class AppHttp2Connection(Http2Connection):
                 if not exchange.finished:
                     self._dispatch(exchange)
 
-    @override
     def flush(self) -> None:
         if self._waiting and not self._connecting and not self._done:
             self._dispatch_waiting()
         super().flush()
 
-    @override
     def _exchange_ended(self, exchange: StreamExchange) -> None:
         # A cancelled request is released at once: the app may never respond.
         self._waiting.pop(exchange.client_stream_id, None)
@@ -148,12 +146,10 @@ class AppHttp2Connection(Http2Connection):
             self.drain()
         self.flush()
 
-    @override
     def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
         is_mux = isinstance(self._endpoint.channel, MuxStream)
         super()._reply(exchange, reply if is_mux else reply.marked_for_envoy())
 
-    @override
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         if exchange.response_received:  # the app responded nevertheless; the response goes to the client
             exchange.request_forwarded = True
@@ -165,13 +161,11 @@ class AppHttp2Connection(Http2Connection):
         else:
             self._refuse(exchange)
 
-    @override
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         if isinstance(error, StreamError):  # a lost connection is logged once, by the connection
             self._manager.burst_log.warning(f"app of {self._options.service!r}: {error}")
         super().server_ended(exchange, error)
 
-    @override
     def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
         failure = describe_failure(error, started=False)
         self._reply(exchange, self._manager.bad_gateway(failure))
@@ -185,7 +179,6 @@ class AppHttp2Connection(Http2Connection):
         if self._waiting and not self._done:
             self._dispatch_waiting()
 
-    @override
     def _finish(self) -> None:
         if self._done:
             return

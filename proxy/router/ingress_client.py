@@ -1,6 +1,7 @@
+# mypy: disable-error-code="explicit-override"
 """A client outside the mesh, connected to an ingress gateway."""
 
-from typing import Any, override
+from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.http.client import Client
@@ -30,7 +31,6 @@ class IngressClient(Client):
         """With ``host``, the result that the filter has cached for that key."""
 
     @property
-    @override
     def name(self) -> str:
         """The client's name in log lines."""
         return f"the client {self.address}"

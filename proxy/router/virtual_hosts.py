@@ -1,10 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Ingress HTTP connections, whose requests may belong to different listeners of one port.
 
 On a plaintext port, each request's ``Host`` selects the listener, and with it the pipeline and the router.
 """
 
 from collections.abc import Callable
-from typing import override
 
 from proxy.http.client import Client
 from proxy.http.exchange import Exchange
@@ -60,7 +60,6 @@ class IngressHttp1Connection(RoutedHttp1Connection):
         self._hosts = _HostSelector(host, client)
         super().__init__(host.manager(), client, host.router)
 
-    @override
     def _select_pipeline(self, exchange: Exchange) -> Pipeline:
         own = self._hosts.own
         if own.hostnames is None:
@@ -81,7 +80,6 @@ class IngressHttp2Connection(RoutedHttp2Connection):
         self._hosts = _HostSelector(host, client)
         super().__init__(host.manager(), client, host.router)
 
-    @override
     def _select_pipeline(self, exchange: Exchange) -> Pipeline:
         if self._hosts.own.hostnames is None:
             return self._manager.pipeline

@@ -1,7 +1,8 @@
+# mypy: disable-error-code="explicit-override"
 """A pooled connection to an external service."""
 
 from collections.abc import Callable
-from typing import Any, override
+from typing import Any
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.net.channel import READ_LIMIT_BYTES
@@ -18,17 +19,14 @@ class ExternalChannel(NonMuxChannel):
         self._early_bytes = 0
         """Bytes that the server sent before forwarding started (``joined``)."""
 
-    @override
     def is_stale(self) -> bool:
         check = self.stale_check
         return check is None or check()
 
-    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._open_channels.add(self)
 
-    @override
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
         if not self.joined:
@@ -36,6 +34,5 @@ class ExternalChannel(NonMuxChannel):
             if self._early_bytes > READ_LIMIT_BYTES:
                 self.abort()
 
-    @override
     def on_closed(self) -> None:
         self._open_channels.discard(self)

@@ -1,9 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """Downstream HTTP/1.1 connections: runs each request through the pipeline, and relays it and its response.
 
 :mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` choose the upstream.
 """
 
-from typing import Final, override
+from typing import Final
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed, Truncated
@@ -154,7 +155,6 @@ class Http1Connection(RequestReader):
         if timeouts is not None and self._client_full:
             timeouts.active_at = self._now()
 
-    @override
     def terminate(self, error: Exception | None = None) -> None:
         """Drop both connections immediately, with everything in flight."""
         if not self._done:
@@ -164,7 +164,6 @@ class Http1Connection(RequestReader):
             self._channel.abort(error)
             self._finish()
 
-    @override
     def drain(self) -> None:
         """Close when idle; a response in flight gets ``Connection: close``."""
         server = self._server
@@ -172,7 +171,6 @@ class Http1Connection(RequestReader):
             server.keep_client = False
         super().drain()
 
-    @override
     def expire(self) -> None:
         """Handle a deadline that has passed."""
         exchange = self._exchange
@@ -188,7 +186,6 @@ class Http1Connection(RequestReader):
 
     # Channel: called by the client's connection
 
-    @override
     def write_eof(self) -> None:
         """Handle EOF from the client."""
         self._client_left()
@@ -198,20 +195,17 @@ class Http1Connection(RequestReader):
         if self._active is not None and self._exchange is not None and not self._client_ended:
             self._pipeline.on_client_left(self._exchange, self._now())
 
-    @override
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the client's connection."""
         self._client_left()
         self._record_disconnect()
         self._finish()
 
-    @override
     def pause_reading(self) -> None:
         self._client_full = True
         if self._server is not None:
             self._server.channel.pause_reading()
 
-    @override
     def resume_reading(self) -> None:
         self._client_full = False
         if self._server is not None:
@@ -221,7 +215,6 @@ class Http1Connection(RequestReader):
 
     # Requests
 
-    @override
     def _start_request(self, message: Message) -> None:
         exchange = self._exchange = Exchange(self.client, "http/1.1", self._now())
         self.deadline = NEVER
@@ -295,7 +288,6 @@ class Http1Connection(RequestReader):
             self._request_sent = True
             server.channel.write(replay[0])
 
-    @override
     def _continue_request(self, message: Message) -> None:
         self._forward(message, [])
 
@@ -391,7 +383,6 @@ class Http1Connection(RequestReader):
         if timeouts is not None and timeouts.idle_s:
             timeouts.active_at = self._now()
 
-    @override
     def _deadline_passed(self, message: Message) -> None:
         exchange = self._exchange
         assert exchange is not None
@@ -418,18 +409,15 @@ class Http1Connection(RequestReader):
                 self._reply(timeout_reply(service, expired, timeouts))
             self._advance()
 
-    @override
     def _head_timed_out(self) -> None:
         self._active = Message(None)
         self._exchange = Exchange(self.client, "http/1.1", self._now() - self._options.head_timeout_s)
         self._pipeline = self._manager.pipeline
         self._reply(LocalReply(408, HEADERS_TIMEOUT, "the request's headers took too long"))
 
-    @override
     def _is_responding(self) -> bool:
         return self._server is not None and self._server.busy and self._server.head is not None
 
-    @override
     def _half_close_upstream(self) -> None:
         server = self._server
         if server is None or not (self._request_sent or self._is_responding()):
@@ -633,14 +621,12 @@ class Http1Connection(RequestReader):
         if exchange is not None:
             self._pipeline.on_close(exchange)
 
-    @override
     def _drop_server(self) -> None:
         server, self._server = self._server, None
         self._server_backpressure = False
         if server is not None:
             server.close()
 
-    @override
     def _finish(self) -> None:
         if self._done:
             return

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Reads requests from a client's connection in order, no faster than they are handled.
 
 One request is active at a time. A pipelined request waits, unparsed if possible, until the previous one has its
@@ -6,7 +7,6 @@ response. Subclasses handle the active request.
 
 import logging
 from collections import deque
-from typing import override
 
 from proxy.channels.socket_channel import close_gracefully
 from proxy.http.client import Client
@@ -109,19 +109,16 @@ class RequestReader(ChannelProtocol):
         """Abort both connections, with everything in flight."""
         raise NotImplementedError
 
-    @override
     def pause_reading(self) -> None:
         """Handle backpressure from the client."""
         raise NotImplementedError
 
-    @override
     def resume_reading(self) -> None:
         """Handle the end of backpressure from the client."""
         raise NotImplementedError
 
     # Channel: called by the client's connection
 
-    @override
     def write(self, data: Data) -> None:
         """Receive request bytes."""
         if self._done:

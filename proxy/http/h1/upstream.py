@@ -1,10 +1,11 @@
+# mypy: disable-error-code="explicit-override"
 """An upstream HTTP/1.1 connection, which sends requests to the app or to an instance, one at a time.
 
 It validates the responses, with :mod:`proxy.http.h1.scanner` or else llhttp, and frames them in a way that the client
 understands.
 """
 
-from typing import Final, Protocol, override
+from typing import Final, Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
@@ -223,7 +224,6 @@ class UpstreamConnection(ChannelProtocol):
 
     # Channel: called by the server's connection
 
-    @override
     def write(self, data: Data) -> None:
         """Receive response bytes."""
         if self.lost:
@@ -384,11 +384,9 @@ class UpstreamConnection(ChannelProtocol):
         """Handle the loss of the connection."""
         self._fail(error)
 
-    @override
     def pause_reading(self) -> None:
         self._owner.server_backpressure(self, True)
 
-    @override
     def resume_reading(self) -> None:
         self._owner.server_backpressure(self, False)
 

@@ -1,10 +1,11 @@
+# mypy: disable-error-code="explicit-override"
 """Flushes HTTP/2 connections once for each batch of events.
 
 HTTP/1.1 responses arrive one by one, each on its own connection. With batching, all responses for one client go out
 in one TLS record and one system call.
 """
 
-from typing import Final, override
+from typing import Final
 
 from proxy.http.h2.exchange import ExchangeOwner
 from proxy.net.poller import Poller
@@ -35,7 +36,6 @@ class BatchFlusher(TransportProtocol):
         if self._buffered > BUFFERED_BYTES_MAX:
             self.flush()
 
-    @override
     def flush(self) -> None:
         owners, self._connections, self._buffered = self._connections, set(), 0
         for owner in owners:

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Downstream HTTP/2 connections: handles client events, starts requests, and manages the connection's life cycle.
 
 :mod:`proxy.http.h2.relay` relays each request once it has started.
@@ -5,7 +6,7 @@
 
 import logging
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 
@@ -351,7 +352,6 @@ class Http2Connection(StreamRelay):
 
     # Closing
 
-    @override
     def flush(self) -> None:
         super().flush()
         if not self._exchanges and not self._done:

@@ -1,9 +1,10 @@
+# mypy: disable-error-code="explicit-override"
 """One end of an HTTP/2 connection: runs the I/O-free :class:`Http2Core` on a channel, and handles backpressure."""
 
 import asyncio
 from collections.abc import Callable
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 
@@ -121,33 +122,26 @@ class Http2Endpoint(StreamPeer):
         """Send the head of a request or response; return False if the stream has ended."""
         return self.core.send_fields(stream_id, message, end=end)
 
-    @override
     def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
         self.core.send_fields(stream_id, trailers, end=True)
 
-    @override
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         self.core.send_data(stream_id, data if isinstance(data, bytes) else bytes(data), end=end)
 
-    @override
     def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         return not self.full and not self.closed and self.core.try_send_data(stream_id, data, end=end)
 
-    @override
     def sendable_bytes(self, stream_id: int) -> int:
         return 0 if self.full or self.closed else self.core.sendable_bytes(stream_id)
 
-    @override
     def acknowledge(self, stream_id: int, size: int) -> None:
         if size and not self.closed:
             self.core.acknowledge_data(stream_id, size)
 
-    @override
     def grow_stream_window(self, stream_id: int) -> None:
         if self._growth is not None:
             self._growth.grow(stream_id)
 
-    @override
     def has_implied_credit(self, stream_id: int) -> bool:
         return self.core.has_implied_credit(stream_id)
 

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="explicit-override"
 """Relays the exchanges (requests and their responses) of one HTTP/2 client, within timeouts and a memory budget.
 
 Received bytes are acknowledged to their sender only once they have been forwarded, so an exchange holds at most one
@@ -5,7 +6,7 @@ flow-control window in each direction.
 """
 
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 
@@ -256,7 +257,6 @@ class StreamRelay(ExchangeOwner):
 
     # ExchangeOwner
 
-    @override
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         if status >= 200:
             exchange.status = status
@@ -282,7 +282,6 @@ class StreamRelay(ExchangeOwner):
         if end:
             self._response_sent(exchange)
 
-    @override
     def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         size = len(data)
         exchange.response_bytes += size
@@ -310,7 +309,6 @@ class StreamRelay(ExchangeOwner):
             exchange.waiting_bytes += size
             self._pump_to_client(exchange)
 
-    @override
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
         exchange.grpc_status = trailers.grpc_status
         if exchange.to_client or exchange.response_transform is not None:
@@ -321,11 +319,9 @@ class StreamRelay(ExchangeOwner):
             self._endpoint.send_trailers(exchange.client_stream_id, trailers)
             self._response_sent(exchange)
 
-    @override
     def server_writable(self, exchange: StreamExchange) -> None:
         self._pump_to_server(exchange)
 
-    @override
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         if exchange.response_received:
             # The server does not want the rest of the request, but its response still goes to the client.
@@ -342,7 +338,6 @@ class StreamRelay(ExchangeOwner):
         self._endpoint.reset(exchange.client_stream_id, code)
         self._remove(exchange)
 
-    @override
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self.now = monotonic()
         if exchange.response_received:
@@ -377,7 +372,6 @@ class StreamRelay(ExchangeOwner):
         exchange.waiting_bytes += trailers.size
         self._pump_to_client(exchange)
 
-    @override
     def flush(self) -> None:
         self._flush_servers()
         self._endpoint.flush()

@@ -1,8 +1,9 @@
+# mypy: disable-error-code="explicit-override"
 """Upstream HTTP/2 connections, on which requests are sent to the app or to an instance. Clients may share one."""
 
 from collections.abc import Callable
 from time import monotonic
-from typing import Final, override
+from typing import Final
 
 from h2.errors import ErrorCodes
 
@@ -140,35 +141,27 @@ class Http2UpstreamConnection(Upstream):
 
     # Upstream
 
-    @override
     def sendable_bytes(self, stream_id: int) -> int:
         return self.endpoint.sendable_bytes(stream_id)
 
-    @override
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         self.endpoint.send_data(stream_id, data, end=end)
 
-    @override
     def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         return self.endpoint.try_send_data(stream_id, data, end=end)
 
-    @override
     def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
         self.endpoint.send_trailers(stream_id, trailers)
 
-    @override
     def acknowledge(self, stream_id: int, size: int) -> None:
         self.endpoint.acknowledge(stream_id, size)
 
-    @override
     def grow_stream_window(self, stream_id: int) -> None:
         self.endpoint.grow_stream_window(stream_id)
 
-    @override
     def has_implied_credit(self, stream_id: int) -> bool:
         return self.endpoint.has_implied_credit(stream_id)
 
-    @override
     def open(self, exchange: StreamExchange) -> bool:
         stream_id = self.endpoint.core.open()
         if not stream_id:  # the ids are used up
@@ -183,7 +176,6 @@ class Http2UpstreamConnection(Upstream):
         self.release(exchange)
         return False
 
-    @override
     def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
         stream_id = exchange.server_stream_id
         if exchange.server is not self:
@@ -202,7 +194,6 @@ class Http2UpstreamConnection(Upstream):
         if not self.exchanges:
             self.idle_since = exchange.owner.now
 
-    @override
     def flush(self) -> None:
         """Send pending output; close a draining connection after its last stream."""
         self.endpoint.flush()
