@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -76,19 +77,24 @@ def test_the_checks_find_the_traps() -> None:
     assert hidden_by_members(source) == {"D.files"}
 
 
-def test_a_compiled_module_has_no_lazy_import(sources: dict[str, Source]) -> None:
-    compiled = [
-        line for line in (ROOT / "packaging/compiled_modules.txt").read_text().splitlines() if line in sources
-    ]
-    assert compiled
-    assert not [file for file in compiled if sources[file].lazy_names], "mypyc would import it at once"
+@pytest.mark.parametrize(
+    ("start", "why"),
+    [("lazy ", "mypyc would import it at once"), ("@override", "mypyc would not see that a coroutine is overridden")],
+)
+def test_a_compiled_module_has_only_what_mypyc_understands(start: str, why: str) -> None:
+    listed = (ROOT / "packaging/compiled_modules.txt").read_text().splitlines()
+    texts = {file: (ROOT / file).read_text() for file in listed if file.endswith(".py")}
+    assert texts
+    assert not [file for file, text in texts.items() if re.search(rf"^ *{start}", text, re.MULTILINE)], why
 
 
+@pytest.mark.slow
 def test_no_annotation_of_a_field_loads_a_lazy_import(sources: dict[str, Source]) -> None:
     found = {file: names for file, source in sources.items() if (names := loaded_by_fields(source))}
     assert not found, "defining the class loads these: import them under TYPE_CHECKING"
 
 
+@pytest.mark.slow
 def test_no_annotation_of_a_field_finds_a_member_of_its_class(sources: dict[str, Source]) -> None:
     found = {file: names for file, source in sources.items() if (names := hidden_by_members(source))}
     assert not found, "the annotation gets the member instead of the module's name: rename one of them"

@@ -108,7 +108,7 @@ class FilteredTraffic(MeshView):
                 if self._may_read("node", row["Node"]) and self._may_read("service", row["Service"])
             ],
             "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
-            "Late": [node for node in value.get("Late", ()) if self._may_read("node", node)],
+            "Late": self._late_nodes(value),
             "Egress": [row for row in value.get("Egress", ()) if self._may_read("service", row["Source"])],
             "Latencies": [row for row in value.get("Latencies", ()) if self._may_read_pair(row["Service"])],
             "KubernetesServices": [
@@ -153,6 +153,15 @@ class FilteredTraffic(MeshView):
     def _may_read_pair(self, *names: str) -> bool:
         """Whether both services are readable. ``web@dc2`` also needs the permission for ``web``."""
         return self._may_read("service", *names, *(split_qualified_name(name)[0] for name in names))
+
+    def _late_nodes(self, value: Mapping[str, Any]) -> list[str]:
+        """A token learns that a rate of its own service is missing, even if it cannot read the node."""
+        late = value.get("Late", ())
+        named = [node for node in late if self._may_read("node", node)]
+        hidden = set(late).difference(named)
+        if any(row["Node"] in hidden and self._may_read("service", row["Service"]) for row in value["Sidecars"]):
+            named.append("a node that the token cannot read")
+        return named
 
     def _without_hidden_node(self, row: dict[str, Any], field: str) -> dict[str, Any]:
         node = row.get(field)

@@ -5,6 +5,8 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from node.backend.protocol.reports import AgentTraffic, GetTraffic, PairTraffic, RecentBreakdown, Report, SidecarState
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BreakdownRow
 from raftstate.model.values.outcomes import Outcomes
@@ -133,3 +135,20 @@ async def test_a_tap_says_what_it_can_see(tmp_path: Path) -> None:
             await ask(node, "DELETE", f"/v1/config/{entry['Kind']}/{entry['Name']}", "")
         await node.put("/v1/connect/intentions/exact?source=web&destination=api", {"Permissions": PERMISSIONS})
         assert await tap("status=5xx") == (200, "")
+
+
+@pytest.mark.parametrize(("late", "expected"), [("n1", ["a node that the token cannot read"]), ("n2", [])])
+async def test_a_token_without_nodes_learns_only_that_its_own_rates_are_missing(
+    tmp_path: Path, late: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with guarded(tmp_path) as node:
+        sidecars = (SidecarState("api", "api", True),)
+        held = asyncio.ensure_future(
+            node.backend.mesh.report(Report(to_msgpack(AgentTraffic(sidecars=sidecars)), "n1"))
+        )
+        await asyncio.sleep(0)
+        late_nodes = property(lambda self: [late], lambda self, nodes: None)
+        monkeypatch.setattr(type(node.backend.mesh), "_late", late_nodes, raising=False)
+        token = await token_with(node.backend, 'service "api" { policy = "read" }')
+        assert json.loads((await ask(node, "GET", "/v1/mesh/traffic", token))[1])["Late"] == expected
+        held.cancel()
