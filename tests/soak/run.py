@@ -61,6 +61,8 @@ class Soak:
         self.rng = random.Random(plan.seed)
         self.referee = Referee(within_s=plan.within_s)
         self.apps: dict[str, L4App | HttpApp | GrpcApp] = {}
+        self.deployed: dict[str, L4App | HttpApp | GrpcApp] = {}
+        """The app of the deploy that is under way. If the run ends meanwhile, it serves until the load stops."""
         self.sidecars: dict[str, subprocess.Popen[bytes]] = {}
         self.memory: dict[str, list[tuple[float, float]]] = {}
         self.logged: dict[str, list[tuple[float, float]]] = {}
@@ -210,21 +212,23 @@ class Soak:
         """Add an instance under a new ID, let it take or make calls, then stop or kill it and remove it."""
         for number, service in enumerate(itertools.cycle((*SERVICES, STEADY)), FIRST_DEPLOYED):
             instance = f"soak-{service}-{number}"
-            async with contextlib.AsyncExitStack() as stack:
-                if service == STEADY:
-                    async with self._calm:
-                        await self.stand(instance, upstreams="l4=soak-l4")
-                    port = await self.said(STEADY, r"upstream  l4 -> 127\.0\.0\.1:(\d+) ", number=number)
-                    _, writer = await asyncio.open_connection("127.0.0.1", int(port))
-                    writer.close()
-                else:
-                    app = SERVICES[service](self.referee, service, instance)
-                    await app.start()
-                    stack.push_async_callback(app.stop)
-                    async with self._calm:
-                        await self.stand(instance, port=app.port)
-                await asyncio.sleep(self.rng.uniform(0.5, 1.0))
-                await self.rng.choice((self.stop, self.kill))(instance, DEPLOYS)
+            if service == STEADY:
+                async with self._calm:
+                    await self.stand(instance, upstreams="l4=soak-l4")
+                port = await self.said(STEADY, r"upstream  l4 -> 127\.0\.0\.1:(\d+) ", number=number)
+                _, writer = await asyncio.open_connection("127.0.0.1", int(port))
+                writer.close()
+            else:
+                app = SERVICES[service](self.referee, service, instance)
+                await app.start()
+                self.deployed[instance] = app
+                async with self._calm:
+                    await self.stand(instance, port=app.port)
+            await asyncio.sleep(self.rng.uniform(0.5, 1.0))
+            await self.rng.choice((self.stop, self.kill))(instance, DEPLOYS)
+            if instance in self.deployed:
+                await self.deployed[instance].stop()
+                del self.deployed[instance]
             del self.sidecars[instance]
             api = self.stage.api(number % 2, wait_s=30.0)
             if instance in (await asyncio.to_thread(api.get, "/v1/agent/services")).json():
@@ -460,7 +464,7 @@ class Soak:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-        for app in self.apps.values():
+        for app in (*self.apps.values(), *self.deployed.values()):
             await app.stop()
 
 
