@@ -8,6 +8,9 @@ _OLD_PROGRAM = "it needs running programs of a release that is no longer support
 
 EXCLUSIONS = {
     "consul/test_real_consul.py::test_consul_data_is_migrated": "it imports after a restore, which needs -overwrite",
+    "local_cluster/test_cluster_from_file.py::test_a_check_with_a_long_interval_does_not_delay_a_start": (
+        "it expects an hourly script to run six times within seconds"
+    ),
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),

@@ -116,7 +116,8 @@ def test_lifecycle_of_a_mesh_with_acls(project):
 
 
 def test_a_check_with_a_long_interval_does_not_delay_a_start(project):
-    (project.directory / "app.sh").write_text(f"sleep 2; exec {sys.executable} {ROOT / 'examples/echo_server.py'}")
+    echo = f"{sys.executable} {ROOT / 'examples/echo_server.py'}"
+    (project.directory / "app.sh").write_text(f"sleep 2; exec {echo}")
     service = '[services.{}]\ncommand = "sh app.sh"\nport = 1\ncheck = {{ {}, interval = "1h" }}\n'
     file = project.directory / "mesh.toml"
     nodes = Plan(1, 0).section("server-1") + "enable_script_checks = true\n"
@@ -126,11 +127,16 @@ def test_a_check_with_a_long_interval_does_not_delay_a_start(project):
     project.run("cluster", "down")
     project.run("cluster", "up")
 
-    runs = project.directory / "runs"
-    script = f'args = ["sh", "-c", "echo run >>{runs}; test $(wc -l <{runs}) -gt 5 || exit 2"]'
+    runs, started = project.directory / "runs", project.directory / "started"
+    (project.directory / "app.sh").write_text(f"sleep 2; touch {started}; exec {echo}")
+    script = f'args = ["sh", "-c", "test -e {started}; code=$?; echo $code >>{runs}; exit $((2 * code))"]'
     file.write_text(file.read_text() + service.format("job", script))
     project.run(*up)
-    assert runs.read_text() == "run\n" * 6, "it keeps its interval once it passes"
+    *failures, success = runs.read_text().split()
+    assert success == "0"
+    assert failures in ([], ["1"], ["1", "1"]), (
+        "before the app listens, it runs at its registration and with the sidecar"
+    )
 
 
 def app_of(instance):
