@@ -11,7 +11,6 @@ Each write changes or adds a row. The last row repeats the registrations right a
 
 import argparse
 import json
-import sys
 import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -22,8 +21,7 @@ from typing import Any
 
 from benchmarks.control_plane.everyday import Request
 from benchmarks.control_plane.overload_site import READ_RULES, Site, new_token
-from benchmarks.support import results, turns
-from benchmarks.support.checkouts import previous_program
+from benchmarks.support import results, three_systems, turns
 from benchmarks.support.http_clients import Clients
 
 SERVICES = 100
@@ -136,19 +134,14 @@ def _start(stack: ExitStack, name: str, program: str) -> Operator:
     return Operator(site)
 
 
-def _rows(text: str) -> list[str]:
-    if unknown := set(text.split(",")) - set(REQUESTS):
-        raise argparse.ArgumentTypeError(f"{min(unknown)!r} is not one of {', '.join(REQUESTS)}")
-    return text.split(",")
-
-
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     turns.add_option(parser)
     parser.add_argument("--clients", type=int, default=8)
-    parser.add_argument("--requests", type=_rows, default=list(REQUESTS), help=", ".join(REQUESTS))
-    parser.add_argument("--baseline", help="the program of another release (default: the previous); empty to omit it")
-    parser.add_argument("--consul", default=results.find_program("consul"), help="empty to omit it")
+    parser.add_argument(
+        "--requests", type=three_systems.some_of(REQUESTS), default=list(REQUESTS), help=", ".join(REQUESTS)
+    )
+    three_systems.add_options(parser)
     results.add_option(parser)
     return parser.parse_args()
 
@@ -157,9 +150,7 @@ def main() -> None:
     options = _options()
     figures = {}
     with ExitStack() as stack:
-        baseline = previous_program(stack) if options.baseline is None else options.baseline
-        lictor = str(Path(sys.executable).with_name("lictor"))
-        programs = {"Lictor": lictor, "baseline": baseline, "Consul": options.consul}
+        programs = three_systems.programs(stack, options)
         operators = {name: _start(stack, name, program) for name, program in programs.items() if program}
         pairs = [("Lictor", "Consul"), ("Lictor", "baseline"), ("baseline", "Consul")]
         for row in options.requests:
@@ -169,7 +160,7 @@ def main() -> None:
             with ExitStack() as clients:
                 sides = {name: operator.side(clients, row, options.clients) for name, operator in operators.items()}
                 figures[row] = turns.compare(row, sides, pairs, options.limit)
-        results.save(options.result, figures, Consul=options.consul, Lictor=baseline)
+        results.save(options.result, figures, Consul=options.consul, Lictor=programs["baseline"])
 
 
 if __name__ == "__main__":

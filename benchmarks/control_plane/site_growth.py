@@ -12,7 +12,6 @@ import http.client
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -24,8 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.control_plane.overload_site import PATIENCE_S, READ_RULES, Site, new_token
-from benchmarks.support import results, turns
-from benchmarks.support.checkouts import previous_program
+from benchmarks.support import results, three_systems, turns
 from benchmarks.support.cpu_time import cpu_s
 from raftstate.model.proxy.sidecar_headers import CHANGES_HEADER
 
@@ -195,18 +193,13 @@ OPERATIONS: dict[str, Callable[[Mesh], turns.Turn]] = {
 IN_CONSUL = ("tokens", "register")
 
 
-def _rows(text: str) -> list[str]:
-    if unknown := set(text.split(",")) - set(OPERATIONS):
-        raise argparse.ArgumentTypeError(f"{min(unknown)!r} is not one of {', '.join(OPERATIONS)}")
-    return text.split(",")
-
-
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     turns.add_option(parser)
-    parser.add_argument("--operations", type=_rows, default=list(OPERATIONS), help=", ".join(OPERATIONS))
-    parser.add_argument("--baseline", help="the program of another release (default: the previous); empty to omit it")
-    parser.add_argument("--consul", default=results.find_program("consul"), help="empty to omit it")
+    parser.add_argument(
+        "--operations", type=three_systems.some_of(OPERATIONS), default=list(OPERATIONS), help=", ".join(OPERATIONS)
+    )
+    three_systems.add_options(parser)
     results.add_option(parser)
     return parser.parse_args()
 
@@ -215,9 +208,7 @@ def main() -> None:
     options = _options()
     figures = {}
     with ExitStack() as stack:
-        baseline = previous_program(stack) if options.baseline is None else options.baseline
-        lictor = str(Path(sys.executable).with_name("lictor"))
-        programs = {"Lictor": lictor, "baseline": baseline, "Consul": options.consul}
+        programs = three_systems.programs(stack, options)
         meshes = {}
         for name in filter(programs.get, programs):
             for size, services in SIZES.items():
@@ -231,7 +222,7 @@ def main() -> None:
                 if name != "Consul" or row in IN_CONSUL
             }
             figures[row] = turns.compare(row, sides, pairs, options.limit, [CPU_MS])
-        results.save(options.result, figures, Consul=options.consul, Lictor=baseline)
+        results.save(options.result, figures, Consul=options.consul, Lictor=programs["baseline"])
 
 
 if __name__ == "__main__":
