@@ -22,7 +22,8 @@ CREDIT_WINDOWS_MAX = 4
 """How many later windows a surplus can count toward.
 
 A client's kernel accepts a burst, and then nothing until the client has read most of it. With Linux's default buffer,
-that takes about four windows at the minimum rate.
+that takes about four windows at the minimum rate. Until then, it cannot be told from a client that reads nothing.
+An upload has no such pauses, so its surplus counts only toward the next window.
 """
 CLIENT_WAIT_S = 5.0
 """How long a request may wait for its client under memory pressure."""
@@ -58,7 +59,8 @@ class SlowClients:
             if connection.codec is None:
                 connection.terminate("it sent no request")
             else:
-                self._keep_watching(connection, now, _bytes_transferred(connection))
+                burst_bytes = 0 if _is_uploading(connection) else _bytes_transferred(connection)
+                self._keep_watching(connection, now, burst_bytes)
         for connection, (_, previous_bytes) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
             surplus = _bytes_transferred(connection) - previous_bytes - MIN_RATE_BYTES
@@ -73,7 +75,8 @@ class SlowClients:
             self._free_memory(now)
 
     def _keep_watching(self, connection: HttpAppConnection, now: float, surplus_bytes: int) -> None:
-        credit_bytes = min(max(surplus_bytes, 0), CREDIT_WINDOWS_MAX * MIN_RATE_BYTES)
+        windows = 1 if _is_uploading(connection) else CREDIT_WINDOWS_MAX
+        credit_bytes = min(max(surplus_bytes, 0), windows * MIN_RATE_BYTES)
         self._watched[connection] = (now + MIN_RATE_WINDOW_S, _bytes_transferred(connection) - credit_bytes)
 
     def _free_memory(self, now: float) -> None:
@@ -90,6 +93,11 @@ class SlowClients:
 def _waits_since(connection: HttpAppConnection, since: float) -> bool:
     codec = connection.codec
     return codec is not None and codec.waiting_for_client(since)
+
+
+def _is_uploading(connection: HttpAppConnection) -> bool:
+    codec = connection.codec
+    return codec is not None and not all(exchange.request_complete for exchange in codec.exchanges())
 
 
 def _bytes_transferred(connection: HttpAppConnection) -> int:

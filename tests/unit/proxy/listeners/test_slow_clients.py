@@ -9,9 +9,10 @@ from proxy.listeners.slow_clients import SlowClients
 HOUR_S = 3600
 
 
-def seconds_until_cut(bytes_taken) -> int | None:
-    """Return when a client is cut that has taken ``bytes_taken(now)`` of an endless response."""
+def seconds_until_cut(bytes_taken, *, is_upload=False) -> int | None:
+    """Return when a client is cut that has transferred ``bytes_taken(now)`` of an endless response, or upload."""
     connection = Mock()
+    connection.codec.exchanges.return_value = [Mock(request_complete=not is_upload)]
     connection.transport.get_extra_info.return_value = b""
     connection.transport.get_write_buffer_size.return_value = 0
     upstream = Mock(connections={connection})
@@ -39,3 +40,8 @@ def test_a_burst_earns_a_bounded_credit(burst_bytes: int, cut_at_s: int) -> None
 
 def test_a_trickle_below_the_minimum_uses_up_its_credit() -> None:
     assert seconds_until_cut(lambda now: 10**9 + now * 250) == 555
+
+
+@pytest.mark.parametrize(("stops_at_s", "cut_at_s"), [(0, 75), (70, 195)])
+def test_an_upload_that_stops_is_not_taken_for_a_burst(stops_at_s: int, cut_at_s: int) -> None:
+    assert seconds_until_cut(lambda now: (min(now, stops_at_s) + 1) * 200_000, is_upload=True) == cut_at_s
