@@ -19,6 +19,7 @@ from node.server.backend.key_admission import require_loadable_cas
 from node.tasks import VALIDATION
 from raftstate.entries import INTENTIONS, BadEntry
 from raftstate.entries.references import REFERENCED_KINDS
+from raftstate.model.levels import RequiredLevel
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.new_defaults import NAMES_IGNORE_CASE
 from raftstate.state import commands as c
@@ -30,10 +31,16 @@ from raftstate.state.scratch import scratch_store
 from raftstate.state.step import Step
 
 SINGLE_READS_MAX = 16
+_ENTRY_META = RequiredLevel(10, "meta")
+"""A leader of 0.14.0 may still hold this level back. ``lictor apply`` finds that out with a dry run."""
 
 
 async def _require_level(ctx: Context, command: c.Batch) -> None:
-    if (needed := await VALIDATION.run(required_level, command)).level:
+    needed = await VALIDATION.run(required_level, command)
+    changes = (change.command for change in command.changes)
+    if any(isinstance(change, c.SetEntryJwt) and change.meta is not None for change in changes):
+        needed = max(needed, _ENTRY_META)
+    if needed.level:
         check_leader(needed, await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature)))
 
 
