@@ -29,7 +29,7 @@ NOTES: tuple[str, ...] = (
     "An upgrade to 0.14.0 that is not finalized can no longer be rolled back to 0.13.0.",
     "Commands that narrow access wait for the proxies, and exit with 7 while one is behind.",
     "Revoking one instance of a native application, or behind Consul's proxy, is refused.",
-    "Unless ACLs deny by default, verify_incoming makes xDS require client certificates, or stops the agent.",
+    "Unless ACLs deny by default, verify_incoming can make xDS require client certificates, or stop the agent.",
     "A repeated lictor import can need -overwrite after a restore, or after the history has expired.",
     "An instance with a port, a sidecar and no check is critical while its application does not listen.",
     "Behind permissions on paths, an application receives an allowed // unless MergeSlashes is set.",

@@ -496,13 +496,25 @@ class _Translation:
         parsed = self._parsed
         key = parsed.grpc_verify_key
         has_tls_port = bool(self._tables["node"].get("grpc_tls_port"))
-        if key and has_tls_port and not parsed.denies_by_default():
+        name = key if key == GRPC_VERIFY_KEY else "tls.defaults.verify_incoming (for gRPC)"
+        needs_protection = bool(key) and has_tls_port and not parsed.denies_by_default()
+        if needs_protection and self._gives_keys_for_a_token():
+            parsed.ignore(
+                name,
+                "ACLs allow by default, so any local program may get the private key of any service at ports.http "
+                "anyway. Set that port to -1, or set acl.default_policy = deny",
+            )
+        elif needs_protection:
             self._set_xds_client_ca(key)
         elif has_tls_port and (key or parsed.boolean(parsed.tls_key("verify_incoming", "grpc"))):
-            name = key if key == GRPC_VERIFY_KEY else "tls.defaults.verify_incoming (for gRPC)"
             parsed.ignore(name, "xDS clients are not asked for a certificate; they authenticate with an ACL token")
         if key == GRPC_VERIFY_KEY:
             self._check_plaintext_xds(has_tls_port=has_tls_port)
+
+    def _gives_keys_for_a_token(self) -> bool:
+        """Whether all clients of xDS can get the same keys over plain HTTP, where only ACLs decide."""
+        has_plain_api = bool(self._tables["node"].get("http_port"))
+        return self._parsed.boolean("acl.enabled") and has_plain_api and not self._host.trusts_network
 
     def _set_xds_client_ca(self, verify_key: str) -> None:
         parsed = self._parsed

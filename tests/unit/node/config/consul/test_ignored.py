@@ -34,6 +34,7 @@ def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: st
 
 
 VERIFIES = {"verify_incoming": True}
+ALLOWS = {"enabled": True, "default_policy": "allow"}
 TLS_PORT = {"ports": {"grpc": -1, "grpc_tls": 8503}}
 
 
@@ -43,7 +44,7 @@ TLS_PORT = {"ports": {"grpc": -1, "grpc_tls": 8503}}
         TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}},
         TLS_PORT | {"tls": {"defaults": FILES | VERIFIES}},
         TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "verify_incoming": False},
-        TLS_PORT | {"tls": {"grpc": FILES | VERIFIES}, "acl": {"enabled": True, "default_policy": "allow"}},
+        {"ports": {**TLS_PORT["ports"], "http": -1}, "tls": {"grpc": FILES | VERIFIES}, "acl": ALLOWS},
     ],
 )
 def test_xds_requires_client_certificates_unless_acls_deny(config: dict[str, Any]) -> None:
@@ -51,6 +52,14 @@ def test_xds_requires_client_certificates_unless_acls_deny(config: dict[str, Any
     with_acls = agent_of(config | {"acl": {"enabled": True, "default_policy": "deny"}}, dev=True)
     assert "grpc_tls_client_ca_file" not in with_acls.tables["node"]
     assert any("verify_incoming" in warning for warning in with_acls.warnings)
+
+
+@pytest.mark.parametrize("table", ["grpc", "defaults"])
+def test_xds_takes_a_token_where_the_api_gives_out_the_same_keys_for_one(table: str) -> None:
+    config = TLS_PORT | {"tls": {table: FILES | VERIFIES}, "acl": ALLOWS}
+    agent = agent_of(config, dev=True)
+    assert "grpc_tls_client_ca_file" not in agent.tables["node"]
+    assert any("verify_incoming" in warning and "ports.http" in warning for warning in agent.warnings)
 
 
 def test_plaintext_xds_that_only_client_certificates_would_protect_is_an_error() -> None:
