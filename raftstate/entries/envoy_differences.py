@@ -123,10 +123,11 @@ class Difference(Enum):
     EARLY_RESPONSE = (
         "a response before the end of an HTTP/1.1 upload",
         "discards the rest of the upload",
-        "closes the connection, so the client must read the response although it cannot send",
+        "closes the connection, so the client must read the response although it cannot send; "
+        "a slow reader [may lose the end](../reference/envoy.md#responses-before-an-upload-ends) of a large one",
     )
     LARGE_EARLY_RESPONSE = (
-        "a response of over 128 KiB before the end of an HTTP/2 upload, to a caller that reads slowly",
+        "a response before the end of an HTTP/2 upload that fills the caller's window, which is often 65,535 bytes",
         "forwards all of it",
         "may reset the stream before it has sent the end",
     )

@@ -6,6 +6,7 @@
 import asyncio
 import re
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -15,12 +16,13 @@ from proxy.listeners.slow_clients import MIN_RATE_WINDOW_S
 from proxy.mux.core import CLOSE_STALL_S
 from proxy.net.closing import LINGER_S, LINGER_S_MAX, STALL_S
 from tests.property.transfers.cases import ENVOY_ROUTES, HUGE, Body, Call, Case, Event, Pace, generate
-from tests.property.transfers.compare import connected, differences, serving
+from tests.property.transfers.compare import connected, differences, serving, through_proxies
 from tests.property.transfers.envoy import running_envoy
 from tests.property.transfers.paths import CA, proxies
 from tests.property.transfers.wire import Wire, meanwhile
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.promises import eventually
+from tests.support.timing import socket_time
 from tests.support.timing.socket_time import in_socket_time, pause
 
 SEEDS = range(150)
@@ -105,6 +107,24 @@ def test_envoy_cuts_a_large_rejection_of_an_unfinished_upload_for_a_slow_reader(
         assert differences(replace(case, calls=(replace(call, response=Body(3000)),)), envoy) == []
         (loss,) = differences(case, envoy)
     assert re.search(r"complete became \[413\] \d+ bytes .* error$", loss)
+
+
+@pytest.mark.external
+def test_envoy_cuts_an_early_http2_response_only_if_it_fills_the_callers_window() -> None:
+    need_envoy()
+    fills_window, to_slow_reader = (generate(seed, ENVOY_ROUTES) for seed in (586580202, 586580487))
+    with running_envoy(CA) as envoy:
+
+        def end_of(size: int, **fields: Any) -> str:
+            call = replace(fills_window.calls[0], response=Body(size, "chunks"))
+            seen, _ = socket_time.run(through_proxies(replace(fills_window, calls=(call,), **fields), envoy))
+            return seen.responses[0].end
+
+        assert differences(fills_window, envoy) == differences(to_slow_reader, envoy) == []
+        assert end_of(65_534) == "complete"
+        assert end_of(300_000, window=1 << 24) == "complete"
+        assert end_of(131_071, route="envoy-callee") == "complete"
+        assert "error" in (end_of(65_535) for _ in range(20)), "the client's new window may overtake the reset"
 
 
 async def keep_sending(wire: Wire) -> None:

@@ -18,6 +18,8 @@ CASE_TIMEOUT_S = 400.0
 """In virtual time. The generator's slowest case takes half of it."""
 SETTLE_S = 10.0
 """How soon after the client and the server have finished a draining proxy must have stopped."""
+BUFFERED_BYTES_MIN = 70_000
+"""An early HTTP/1.1 response of this size fits into the buffers between Envoy and a slow client of Lictor's proxy."""
 
 
 class Server:
@@ -151,11 +153,17 @@ def _duration_s(pace: Pace, case: Case) -> float:
 
 
 def _is_reset_early(case: Case, call: Call, direct: Received, proxied: Received) -> bool:
-    """`Difference.LARGE_EARLY_RESPONSE`: whether a slow caller got the start of a response, and then an error."""
-    is_from_envoy = case.route == "envoy-callee" and case.parses_http and case.client == "h2"
-    is_large_and_early = call.responds == "instead" and call.response.size > STREAM_WINDOW_BYTES
+    """Whether the caller got the start of an early response that Envoy may cut, and then an error."""
+    is_early = case.route in ENVOY_ROUTES and case.parses_http and call.responds == "instead"
     is_cut = proxied.end == "error" and proxied.statuses == direct.statuses and proxied.is_start_of(call.response)
-    return is_from_envoy and is_large_and_early and case.client_reads.is_slow and is_cut
+    return is_early and is_cut and _is_too_large_for_envoy(case, call.response.size)
+
+
+def _is_too_large_for_envoy(case: Case, size: int) -> bool:
+    """`Difference.LARGE_EARLY_RESPONSE` in HTTP/2, and otherwise `Difference.EARLY_RESPONSE`."""
+    if case.client == "h2":
+        return size >= (case.window if case.calls_envoy else STREAM_WINDOW_BYTES)
+    return not case.calls_envoy and case.client_reads.is_slow and size > BUFFERED_BYTES_MIN
 
 
 def _summary(case: Case, seen: Observations) -> dict[str, object]:
@@ -189,5 +197,6 @@ def differences(case: Case, envoy: Envoy | None = None) -> list[str]:
     for index, call in enumerate(case.calls):
         if _is_reset_early(case, call, direct.responses[index], seen.responses[index]):
             expected.pop(f"response {index}", None)
+            expected.pop("a clean close", None)
     changed = [key for key in expected if expected[key] != actual[key]]
     return [f"{key}: {expected[key]} became {actual[key]}" for key in changed] + problems
