@@ -11,11 +11,12 @@ from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_report
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
-from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER, acceptance_id
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
 lazy from cli.commands.apply.command import read_desired_state
 lazy from cli.commands.apply.entry_jwt import plan_with_entry_jwts
 lazy from cli.commands.apply.spellings import replaced_spellings
 lazy from cli.commands.apply.state import current_rows
+lazy from cli.commands.intentions.older_agent import unjudged_entries
 lazy from cli.commands.intentions.plan_parts import simulate_plan
 lazy from cli.terminal.progress import Progress
 lazy from node.api.client.results import Effect
@@ -66,8 +67,7 @@ def simulate(args: Args) -> int:
         response = simulate_plan(api, changes, period_s, request, progress)
     effects = response.json()
     if of_entries and ENTRIES_JUDGED_HEADER not in response.headers:
-        hides_calls = api.mesh.traffic().send().is_filtered
-        effects += (_unjudged_by_older_agent(change, hides_calls=hides_calls) for change in of_entries)
+        effects += unjudged_entries(api, of_entries, period_s)
     known_since = response.headers[CALLS_SINCE_HEADER]
     if response.is_filtered:
         note(
@@ -125,19 +125,6 @@ def _entries(args: Args, api: Api, changes: list[Change]) -> dict[str, Any]:
         mesh = mesh or api.config.entry("mesh", "mesh").find() or {}
         written.append({**mesh, "Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
     return {name: rows for name, rows in (("ConfigEntries", written), ("DeleteConfigEntries", deleted)) if rows}
-
-
-def _unjudged_by_older_agent(change: Change, *, hides_calls: bool) -> Effect:
-    """Release 0.14.0 passes the fields that it does not judge, and does not say which those are."""
-    reason = f"{change.row.kind} {change.row.name} changes, and the agent is too old to judge all fields: upgrade it"
-    if hides_calls:
-        reason += ", or use a token that can read all services and nodes to accept this row"
-    sides = [side and side.public_fields() for side in (change.before, change.after)]
-    return {
-        "Source": "*", "Destination": "*", "Effect": DEPENDS, "Method": "", "Path": "", "Calls": 0, "LastCall": "",
-        "Reason": reason, "Datacenter": "", "Unchecked": False, "Audited": False, "Unrecorded": False,
-        "ID": "" if hides_calls else acceptance_id(reason, "*", sides),
-    }  # fmt: skip
 
 
 def _accepted(effects: list[Effect], acceptances: Mapping[str, Acceptance]) -> dict[str, str]:

@@ -8,6 +8,8 @@ CALLS_SINCE_HEADER = "X-Lictor-Calls-Since"
 """When the calls begin on which a prediction is based, if earlier ones are lost."""
 ALL_CALLS = "all"
 """Its value if no call is lost."""
+LOST_CALLS_S = 3600.0
+"""For how long a prediction is in doubt after calls were lost."""
 ENTRIES_JUDGED_HEADER = "X-Lictor-Entries-Judged"
 """Says that a changed field is ``depends`` unless it is harmless or judged. Release 0.14.0 does not send it."""
 

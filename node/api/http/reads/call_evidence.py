@@ -15,10 +15,9 @@ from node.observability.traffic.merge import time_text
 from node.observability.traffic.simulate import Gap
 from raftstate.acl import WRITE
 from raftstate.acl.rules import INTENTION
+from raftstate.model.values.predictions import LOST_CALLS_S
 
 PAIRS_PER_READ = 48
-LOST_CALLS_S = 3600.0
-"""For how long a prediction is in doubt after calls were lost."""
 
 
 async def call_evidence(ctx: Context, services: Collection[str] | None, callers: Collection[str]) -> CallEvidence:
