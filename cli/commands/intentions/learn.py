@@ -61,7 +61,7 @@ def learn(args: Args) -> None:
     Deny intentions are kept. So are all intentions of a service whose calls a change might block. Each host outside
     the mesh that a transparent proxy has called becomes an external service. Names in paths stay literal, unless you
     give the routes. If paths seem to have names, -apply needs routes or -literal for that service. Otherwise it skips
-    the service, and exits with 1. See docs/reference/predictions.md.
+    the service, and exits with 1. So it does if a caller has too many paths. See docs/reference/predictions.md.
     """
     kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
@@ -89,8 +89,11 @@ def learn(args: Args) -> None:
         seen = traffic | {"Pairs": cast("list[SeenPair]", [*pairs, *egress.pairs])}
         learned = SafePlan(api, seen, period_s, routes.by_service, progress)
         literals = list(learned.literals())
+        overflowing = learned.overflowing() if applies else set()
+        with_names: set[str] = set()
         if applies and not args.boolean("literal"):
-            learned.skipped = routes.lacking(item for item in literals if item.is_changed)
+            with_names = routes.lacking(item for item in literals if item.is_changed) - overflowing
+        learned.skipped = with_names | overflowing
         rows = learned.rows(prune=prunes or not applies)  # a file may be applied with -prune
         notes = [*_evidence_notes(traffic, learned), *_plan_notes(traffic, learned, rows, pruned=prunes)]
     notes += (*egress.notes, *routes.notes(pairs, learned.since))
@@ -111,8 +114,18 @@ def learn(args: Args) -> None:
         desired = DesiredState([*rows, *egress.rows], {INTENTION})
         _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
     if learned.skipped:
-        names = name_list(sorted(learned.skipped))
-        raise CliError(f"Skipped {names}, whose paths may have names: pass -route or -openapi, or else -literal.")
+        raise CliError(" ".join(_reasons_to_skip(with_names, overflowing)))
+
+
+def _reasons_to_skip(with_names: set[str], overflowing: set[str]) -> Iterator[str]:
+    if with_names:
+        names = name_list(sorted(with_names))
+        yield f"Skipped {names}, whose paths may have names: pass -route or -openapi, or else -literal."
+    if overflowing:
+        yield (
+            f"Skipped {name_list(sorted(overflowing))}, because a caller has too many paths, and would be allowed "
+            "every request. Without -apply, a note names it and the remedy. Or write its intention yourself."
+        )
 
 
 def _apply(args: Args, api: Api, changes: list[Change]) -> None:

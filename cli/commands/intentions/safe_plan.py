@@ -16,9 +16,9 @@ from cli.terminal.progress import Progress
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
 from node.observability.traffic.decisions import Entries, Rules
-from node.observability.traffic.learn import learned_intentions, left_out, literals, unused_permissions
+from node.observability.traffic.learn import learned_intentions, left_out, literals, overflowing, unused_permissions
 from node.observability.traffic.route_templates import Routes
-from raftstate.model.rows.intention import ENFORCE, WILDCARD, Intention, as_written
+from raftstate.model.rows.intention import ALLOW, ENFORCE, WILDCARD, Intention, as_written
 from raftstate.state.intention_tables import intention_key
 
 
@@ -86,6 +86,12 @@ class SafePlan:
         stored = {intention_key(row): as_written(row).permissions for row in self._current}
         for row, paths in literals(self._seen, self._intentions(), self.since, self._routes):
             yield Literals(row.destination_name, paths, stored.get(intention_key(row)) != row.permissions)
+
+    def overflowing(self) -> set[str]:
+        """Return the services that a caller with too many paths would get whole, unless it has that intention now."""
+        allowed = {intention_key(row) for row in self._current if row.action == ALLOW}
+        rows = overflowing(self._seen, self._intentions(), self.since)
+        return {row.destination_name for row in rows if intention_key(row) not in allowed}
 
     def keeps(self, service: str) -> bool:
         """Whether a service's intentions are `kept`, although it is not `skipped`."""

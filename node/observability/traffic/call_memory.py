@@ -121,7 +121,7 @@ class CallMemory:
         if growth <= 0 or self._requests + growth <= REQUESTS_MAX:
             return pair
         recorded = [item for item in known if item.method]
-        return replace(pair, requests=(*recorded, ObservedRequest(*UNRECORDED, pair.last_call)))
+        return replace(pair, requests=(*recorded, ObservedRequest(*UNRECORDED, pair.last_call, dropped=True)))
 
     def _forget_largest_table(self, size_min: int) -> None:
         """Make room at the cost of a much larger pair. Pairs of a similar size would only take turns."""

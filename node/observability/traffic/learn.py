@@ -58,7 +58,9 @@ def summarized(seen: Mapping[str, Any], routes: Mapping[str, Routes]) -> list[di
 def _observed(request: Mapping[str, Any]) -> ObservedRequest:
     last, until = (parse_time(text) if text else 0.0 for text in (request["LastSeen"], request.get("LastInFlight")))
     pattern = request.get("Pattern", "")
-    return ObservedRequest(request["Method"], request["Path"], last, pattern, request.get("Once", False), until)
+    once = request.get("Once", False)
+    dropped = request.get("Dropped", False)
+    return ObservedRequest(request["Method"], request["Path"], last, pattern, once, until, dropped)
 
 
 def learned_intentions(
@@ -245,6 +247,24 @@ def last_unknown_request(pair: Mapping[str, Any], since: float, *, is_recording:
 def has_named_requests(pair: Mapping[str, Any], since: float) -> bool:
     """Whether a permission can name some request of a pair."""
     return any(map(_can_be_allowed, recent_requests(pair, since)))
+
+
+def _has_too_many_paths(pair: Mapping[str, Any], since: float) -> bool:
+    """Whether a pair that gets no permissions has recorded paths, but too many for the record or for an intention."""
+    requests = recent_requests(pair, since)
+    if any(request.get("Dropped") for request in requests):
+        return True
+    return bool(requests) and all(map(_can_be_allowed, requests))
+
+
+def overflowing(seen: Mapping[str, Any], rows: Iterable[Intention], since: float) -> Iterator[Intention]:
+    """Yield the learned ``rows`` that allow every request, because their pair has too many paths."""
+    learned = {intention_key(row): row for row in map(as_written, rows)}
+    for pair in _merge_datacenters(seen["Pairs"]):
+        caller = Identity.named(pair["Source"])
+        row = learned.get((peer_reference(caller.peer, ""), caller.service, "", pair["Destination"]))
+        if row is not None and row.action == ALLOW and _has_too_many_paths(pair, since):
+            yield row
 
 
 def left_out(seen: Mapping[str, Any], rows: Iterable[Intention], since: float) -> Iterator[tuple[str, str]]:

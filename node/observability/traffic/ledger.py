@@ -319,7 +319,7 @@ def _fair_share(sizes: list[int], total: int) -> int:
 def without_details(requests: Sequence[ObservedRequest]) -> tuple[ObservedRequest, ...]:
     """Return the single row which says that these requests are unknown."""
     last = max(item.last for item in requests)
-    return (ObservedRequest(*UNRECORDED, last, until=max(item.until for item in requests)),)
+    return (ObservedRequest(*UNRECORDED, last, until=max(item.until for item in requests), dropped=True),)
 
 
 def _lacks_requests(counts: CallerCounts) -> bool:
@@ -358,7 +358,7 @@ def _is_later(old: Sequence[ObservedRequest], new: Sequence[ObservedRequest]) ->
             return False
         if (second.last <= first.last or second.once) and first != second:
             return False
-        if first.until > max(second.last, second.until):
+        if first.until > max(second.last, second.until) or first.dropped > second.dropped:
             return False
     return True
 

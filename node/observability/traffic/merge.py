@@ -13,7 +13,7 @@ from node.observability.traffic.ledger import combined_requests, requests_until
 from node.observability.traffic.pairs import Time, current_rate
 from node.observability.traffic.snapshot import Ejection, ExternalService, ProxyState
 from raftstate.model.proxy.external import ExternalState
-from raftstate.model.proxy.request_table import cleaned_requests, summarize_requests
+from raftstate.model.proxy.request_table import ROWS_MAX, cleaned_requests, summarize_requests
 from raftstate.model.proxy.route_traffic import histogram_sum
 from raftstate.model.proxy.traffic import ObservedRequest
 from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merged_egress
@@ -227,7 +227,7 @@ def seen_pair(pair: RememberedPair, *, is_open: bool) -> dict[str, Any]:
     }
 
 
-def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, Any]]:
+def seen_requests(requests: Sequence[ObservedRequest]) -> list[dict[str, Any]]:
     """Return requests in the form of ``/v1/mesh/seen``."""
     rows = []
     for item in sorted(requests, key=lambda item: (item.pattern or item.path, item.method)):
@@ -236,6 +236,8 @@ def seen_requests(requests: Iterable[ObservedRequest]) -> list[dict[str, Any]]:
             row["LastInFlight"] = time_text(item.until)
         if item.once:
             row["Once"] = True
+        if item.dropped or (not item.method and len(requests) >= ROWS_MAX):  # a full table sets no flag
+            row["Dropped"] = True
         rows.append(row | {"Pattern": item.pattern} if item.pattern else row)
     return rows
 

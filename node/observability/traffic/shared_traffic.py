@@ -30,6 +30,7 @@ def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
     last_seen: dict[tuple[str, str, str], str] = {}
     in_flight: dict[tuple[str, str, str], str] = {}
     once: dict[tuple[str, str, str], bool] = {}
+    has_dropped = any(request.get("Dropped") for row in rows for request in row["Requests"])
     for row in rows:
         # Calls whose requests were not recorded must not be covered by another datacenter's paths.
         unrecorded = (
@@ -50,6 +51,7 @@ def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
             | ({"Pattern": pattern} if pattern else {})
             | ({"LastInFlight": until} if (until := in_flight.get((path, pattern, method))) else {})
             | ({"Once": True} if once[path, pattern, method] else {})
+            | ({"Dropped": True} if has_dropped and not method else {})
             for (path, pattern, method), at in sorted(last_seen.items())
         ],
     }

@@ -52,6 +52,8 @@ class RequestTable:
         self._until: dict[Key, float] = {}
         """When a request was last known to be in flight."""
         self._is_stuck = False
+        self._has_dropped = False
+        """Whether a merged row was `ObservedRequest.dropped`."""
 
     def record(self, method: str, path: str, now: float) -> None:
         """Add one request."""
@@ -71,6 +73,7 @@ class RequestTable:
             key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
             is_new = key not in self._rows
             self._put(key, item.last, item.once, item.until)
+            self._has_dropped |= item.dropped
             if is_new and ANY in key[1] and may_fold(*key):
                 self._apply([Fold(parts_of(*key), 1)])
 
@@ -95,7 +98,7 @@ class RequestTable:
         until = self._until.get(key, 0.0)
         if is_pattern(path):
             return ObservedRequest(method, "", last, path, once, until)
-        return ObservedRequest(method, path, last, "", once, until)
+        return ObservedRequest(method, path, last, "", once, until, self._has_dropped and key == UNRECORDED)
 
     def _key_of(self, method: str, path: str) -> Key:
         """Return the row for a request, and make room if it is new."""

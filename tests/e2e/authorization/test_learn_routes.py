@@ -10,6 +10,7 @@ import pytest
 
 from cli.commands.intentions import prediction
 from node.backend.protocol.call_rpcs import RememberedPair
+from node.observability.traffic import call_memory
 from raftstate.model.proxy.traffic import ObservedRequest
 from tests.support.datacenters.status import lictor
 from tests.support.nodes.federation import Datacenter, federation
@@ -92,6 +93,31 @@ async def test_what_is_allowed_beyond_the_calls_is_named(dc: Datacenter) -> None
     assert "all requests are allowed for edge => shop, job => shop, because some up to" in output
     assert "all requests are allowed for web => shop, because their paths need more than 128" in output
     assert "because a pattern includes them:\n  GET /runners/token\n" in output
+
+
+@pytest.mark.slow
+async def test_a_pair_with_too_many_paths_does_not_get_the_whole_service(
+    dc: Datacenter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    apply = "intentions", "learn", "-apply", "-prune"
+    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "old", "Meta": {"lictor-intentions": "record"}})
+    remember(dc, "web", "old", "")
+    remember(dc, "edge", "git", *(f"/{name}" for name in NAMES))
+    with monkeypatch.context() as patch:
+        patch.setattr(call_memory, "REQUESTS_MAX", 7)
+        remember(dc, "web", "shop", "/cart")
+    assert "Skipped git, because" in await lictor(dc, *apply, code=1)
+    assert "Skipped git, because" in await lictor(dc, *apply, "-literal", code=1)
+    assert await stored(dc) == {"*": [], "old": [], "shop": ["allow /cart"]}, "calls from before recording differ"
+    await lictor(dc, "intentions", "create", "edge", "git")
+    await lictor(dc, *apply)
+    assert set(await stored(dc)) == {"git", "old", "shop"}
+
+    remember(dc, "web", "wiki", *(f"/{a}/{b}/{c};v=1" for a in NAMES for b in NAMES for c in NAMES))
+    await dc.put("/v1/batch", [{"Intention": {"SourceName": "*", "DestinationName": "*", "Action": "allow"}}])
+    assert "Skipped wiki, because" in await lictor(dc, *apply, code=1)
+    await lictor(dc, *apply, "-route", "wiki=/{a}/{b}/{c}")
+    assert (await stored(dc))["wiki"] == ["allow /[^/]+/[^/]+/[^/]+"]
 
 
 @pytest.mark.slow

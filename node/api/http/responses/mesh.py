@@ -247,6 +247,8 @@ class SeenRequest(TypedDict):
     """When such a request was last known to be in flight, if that is later."""
     Once: NotRequired[bool]
     """Set if only one such request was seen."""
+    Dropped: NotRequired[bool]
+    """Set if some of the unknown requests did not fit into the record."""
 
 
 class SeenPair(TypedDict):

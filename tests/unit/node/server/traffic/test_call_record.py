@@ -26,7 +26,8 @@ from node.backend.protocol.wire import OperatorRequest
 from node.errors import BadRequest
 from node.observability.traffic import call_memory
 from node.observability.traffic.call_memory import CallMemory, known_since
-from node.observability.traffic.ledger import KEEP_S
+from node.observability.traffic.ledger import KEEP_S, without_details
+from node.observability.traffic.merge import seen_requests
 from node.server.traffic.mesh_traffic import MeshTraffic
 from raftstate.acl import WRITE
 from raftstate.model.proxy.traffic import ObservedRequest
@@ -139,6 +140,21 @@ def test_a_full_memory_forgets_the_largest_table_first(monkeypatch: pytest.Monke
     assert [[item.path for item in pair.requests] for pair in memory.pairs()] == [[""], ["/a", "/b"]]
     memory.forget_old(NOW + KEEP_S + 1)
     assert memory.rows == 0
+
+
+def test_dropped_paths_stay_distinct_from_unrecorded_ones() -> None:
+    def is_dropped() -> bool:
+        return any(row.get("Dropped") for row in seen_requests(memory.pairs()[0].requests))
+
+    memory = CallMemory("", NOW)
+    memory.add([remembered("web", "", at=NOW - 9)], NOW)
+    assert not is_dropped()
+    pair = remembered("web", "/a", at=NOW - 5)
+    memory.add([msgspec.structs.replace(pair, requests=without_details(pair.requests))], NOW)
+    assert is_dropped()
+    for later in remembered("web", "", at=NOW - 1), remembered("web", "/b"):
+        memory.add([later], NOW)
+        assert is_dropped()
 
 
 async def test_secrets_from_the_previous_release_are_neither_saved_nor_returned(tmp_path: Path) -> None:
