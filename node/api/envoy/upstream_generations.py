@@ -14,7 +14,7 @@ from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.withdrawn_endpoints import cluster_name
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
-from raftstate.model.rows.hosts import expulsion_reason
+from raftstate.model.rows.hosts import expulsion_reason, is_expulsion_reason
 
 GENERATION_DIGITS_MAX = 15
 """Maximum digits in a generation. Lictor never generates more, and Python refuses to parse thousands of digits."""
@@ -80,6 +80,21 @@ def _has_expelled_host(upstream: SidecarUpstream, before: Snapshot, now: Snapsho
     return False
 
 
+def _expulsions(snapshot: Snapshot) -> Revocations:
+    """Return the revocations of expelled hosts, in this cluster and the linked ones."""
+    clusters = ("", *(row.cluster for row in snapshot.linked_trust))
+    return frozenset(
+        (row.kind, cluster, row.value)
+        for cluster in clusters
+        for row in snapshot.revocations_of(cluster)
+        if is_expulsion_reason(row.reason)
+    )
+
+
+def _has_same_revocations(before: Snapshot, now: Snapshot) -> bool:
+    return (before.revocations, before.linked_trust) == (now.revocations, now.linked_trust)
+
+
 class UpstreamGenerations:
     """Generations of all upstreams' filter chains, by the name of the upstream's listener."""
 
@@ -90,8 +105,10 @@ class UpstreamGenerations:
         change or go to an instance that has left the cluster.
         """
         self._revocations: dict[str, Revocations] = {}
-        self._digests: dict[str, str] = {}
-        """Digests from an earlier stream of the Envoy, not compared yet."""
+        self._expulsions = ""
+        """A digest of all expulsions. A later stream no longer knows which upstreams an expelled host has served."""
+        self._digests: dict[str, tuple[str, str]] = {}
+        """The digests of revocations and of expulsions from an earlier stream of the Envoy, not compared yet."""
         self._snapshot: Snapshot | None = None
         self._routes: dict[str, dict[tuple[str, ...], SidecarUpstream]] = {}
         """The versions of each upstream that may have open calls, by their destinations, the current one last."""
@@ -111,6 +128,8 @@ class UpstreamGenerations:
             self._revocations[name] = current
             self._remember_route(upstream)
         self._routes = {name: self._routes[name] for name in map(cluster_name, snapshot.upstreams)}
+        if self._snapshot is None or not _has_same_revocations(self._snapshot, snapshot):
+            self._expulsions = _digest(_expulsions(snapshot))
         self._snapshot = snapshot
         self._increment_changed_since_resume()
 
@@ -124,7 +143,7 @@ class UpstreamGenerations:
     def _revokes_departed(self, upstream: SidecarUpstream, now: Snapshot) -> bool:
         """Whether a new revocation covers calls that would otherwise be left to finish."""
         before = self._snapshot
-        if before is None or (before.revocations, before.linked_trust) == (now.revocations, now.linked_trust):
+        if before is None or _has_same_revocations(before, now):
             return False
         routes = self._routes.get(cluster_name(upstream), {})
         former = [route for destinations, route in routes.items() if destinations != _destinations(upstream)]
@@ -138,22 +157,25 @@ class UpstreamGenerations:
     def state(self, name: str) -> str:
         """Return the state that a later stream of this Envoy resumes from."""
         digest = _digest(self._revocations.get(name, frozenset()))
-        return f"{self.generations.get(name, 0)}.{digest}.{'mixed' if name in self.untracked else 'clear'}"
+        calls = "mixed" if name in self.untracked else "clear"
+        return f"{self.generations.get(name, 0)}.{digest}.{calls}.{self._expulsions}"
 
     def resume(self, name: str, state: str) -> None:
         """Resume from the state that an Envoy sends. Invalid state is ignored."""
         generation, _, rest = state.partition(".")
-        digest, _, calls = rest.partition(".")
+        digest, _, rest = rest.partition(".")
+        calls, _, expulsions = rest.partition(".")  # an agent of 0.14.0 omits the last part
         if calls != "clear":
             self.untracked.add(name)
         if digest and generation.isascii() and generation.isdigit() and len(generation) <= GENERATION_DIGITS_MAX:
             self.generations[name] = int(generation)
-            self._digests[name] = digest
+            self._digests[name] = digest, expulsions
             self._increment_changed_since_resume()
 
     def _increment_changed_since_resume(self) -> None:
         for name in self._digests.keys() & self._revocations.keys():
-            if self._digests.pop(name) != _digest(self._revocations[name]):
+            digest, expulsions = self._digests.pop(name)
+            if digest != _digest(self._revocations[name]) or expulsions not in ("", self._expulsions):
                 self.increment(name)
 
     def increment(self, name: str) -> None:

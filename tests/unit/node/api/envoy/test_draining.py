@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.api.envoy.upstream_generations import UpstreamGenerations, revocations_for
+from node.api.envoy.withdrawn_endpoints import cluster_name
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import expulsion_reason, host_pattern
@@ -49,3 +50,24 @@ def test_a_linked_cluster_s_revocation_on_a_node_spares_the_same_id_elsewhere(no
 def test_a_local_revocation_on_a_node_ends_only_the_calls_to_its_instance(instance: str, closes: bool) -> None:
     revoked = Revocation("serial", "0a", instance, node="host-1", service_id=instance)
     assert revocations_for(SERVING, [revoked]) == ({("serial", instance, "0a")} if closes else set())
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "parts", "closes"),
+    [
+        pytest.param((), expulsion("host-1"), 4, True, id="expelled meanwhile"),
+        pytest.param(expulsion("host-2"), expulsion("host-2"), 4, False, id="expelled earlier"),
+        pytest.param((), (Revocation("serial", "0a"),), 4, False, id="another revocation"),
+        pytest.param(expulsion("host-2"), expulsion("host-2"), 3, False, id="the state of 0.14.0"),
+    ],
+)
+def test_an_expulsion_while_the_agent_was_down_ends_the_calls(before, after, parts, closes) -> None:
+    first = UpstreamGenerations()
+    first.update(replace(make_snapshot(), upstreams=(SERVING,), revocations=before), lambda _: True)
+    name = cluster_name(SERVING)
+    restarted = UpstreamGenerations()
+    restarted.resume(name, ".".join(first.state(name).split(".")[:parts]))
+    gone = replace(SERVING, endpoints=())
+    restarted.update(replace(make_snapshot(), upstreams=(gone,), revocations=after), lambda _: True)
+    assert restarted.generations[name] == int(closes)
+    assert not restarted.untracked
