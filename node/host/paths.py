@@ -30,12 +30,12 @@ def exists(path: Path | str, *, follow_symlinks: bool = True) -> bool:
 
 
 def is_file(path: Path | str) -> bool:
-    """Whether a path leads to a regular file."""
+    """Whether a path resolves to a regular file."""
     return stat.S_ISREG(_mode(path) or 0)
 
 
 def is_dir(path: Path | str) -> bool:
-    """Whether a path leads to a directory."""
+    """Whether a path resolves to a directory."""
     return stat.S_ISDIR(_mode(path) or 0)
 
 

@@ -50,7 +50,7 @@ def _trust_distributions_bundle(context: ssl.SSLContext) -> str | None:
 
 
 def _files_in(directories: Iterable[str]) -> Iterator[str]:
-    """Yield each regular file once, however many symlinks lead to it."""
+    """Yield each regular file once, however many symlinks point to it."""
     seen = set()
     for directory in directories:
         with suppress(OSError):

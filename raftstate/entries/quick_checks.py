@@ -28,7 +28,7 @@ class Tiny(NamedTuple):
 
 
 def tiny(kind: Any, entry: Any) -> Tiny | None:
-    """Return None unless an entry is quick to check by itself. It need not be valid."""
+    """Return None unless an entry is quick to check in isolation. It need not be valid."""
     try:
         encoded = to_msgpack(entry)
     except OverflowError, TypeError, ValueError, RecursionError:

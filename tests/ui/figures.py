@@ -80,7 +80,7 @@ class Reader:
         return {label: Figure(text, is_marked) for label, text, is_marked in await self.page.evaluate(_READ)}
 
     async def views(self) -> list[str]:
-        """Return one address of each form that a link leads to."""
+        """Return one address of each form that a link points to."""
         found = {_form_of(url): url for url in BEHIND_BUTTONS}
         waiting = list(BEHIND_BUTTONS)
         while waiting:

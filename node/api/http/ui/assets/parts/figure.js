@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { stateOf } from "../gaps.js";
 import { count } from "./format.js";
 
-/** By state: what stands in place of a value that is not known, and what follows one that is. */
+/** By state: what replaces a value that is not known, and what follows one that is. */
 const UNKNOWN = { complete: "–", stale: "–", loading: "…", filtered: "hidden", partial: "unknown", failed: "unknown" };
 const MARKS = { filtered: "partial", partial: "partial", stale: "stale" };
 
