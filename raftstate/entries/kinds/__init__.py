@@ -48,8 +48,8 @@ KINDS: dict[str, Kind] = {
 
 UNSUPPORTED_KINDS: dict[str, str] = {
     "bound-api-gateway": "",
-    "control-plane-request-limit": "servers limit concurrent requests, not the request rate: remove the entry",
-    "rate-limit": "servers limit concurrent requests; to limit the requests to a service, use request-limits",
+    "control-plane-request-limit": "set request_limits in the servers' configuration, and remove the entry",
+    "rate-limit": "set request_limits in the servers' configuration; for a service, use a request-limits entry",
     "inference-gateway": "route to the model's API through a terminating-gateway, and remove the entry",
     "sameness-group": "name each peer in exported-services, intentions and failover targets, and remove the entry",
 }
