@@ -1,5 +1,6 @@
 """A checkout of a release, in which every new process runs the current code."""
 
+import ast
 import re
 import subprocess
 import sys
@@ -66,9 +67,26 @@ def may_start_the_program(tree: Path, file: Path) -> bool:
 
 
 def changed_files(commit: str, directory: str) -> set[str]:
-    """Return the files of a directory that differ from a release's, or are gone, relative to that directory."""
-    command = ["git", "diff", "--name-only", "--no-renames", f"--relative={directory}", commit]
-    return set(subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
+    """Return the Python files of a directory that are gone since a release, or differ in more than their imports."""
+    command = ["git", "diff", "--name-only", "--no-renames", "--diff-filter=DM", commit, "--", f"{directory}/*.py"]
+    changed = set()
+    for name in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+        released = subprocess.check_output(["git", "show", f"{commit}:{name}"], cwd=ROOT, text=True)
+        if not (ROOT / name).exists() or without_imports(released) != without_imports((ROOT / name).read_text()):
+            changed.add(name.removeprefix(f"{directory}/"))
+    return changed
+
+
+class _ImportRemover(ast.NodeTransformer):
+    def visit_Import(self, node: ast.AST) -> None:
+        return None
+
+    visit_ImportFrom = visit_Import
+
+
+def without_imports(source: str) -> str:
+    """Return a module's syntax tree as text, without its import statements."""
+    return ast.dump(_ImportRemover().visit(ast.parse(source)))
 
 
 def reads_the_manual(file: Path) -> bool:

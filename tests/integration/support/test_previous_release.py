@@ -6,7 +6,7 @@ import pytest
 
 from node.version import LICTOR_VERSION
 from tests.previous_release.__main__ import TESTS, main
-from tests.previous_release.checkout import LIBRARY, WrongProgram, changed_files, check_out
+from tests.previous_release.checkout import LIBRARY, WrongProgram, changed_files, check_out, without_imports
 from tests.previous_release.exclusions import EXCLUSIONS
 from tests.support.nodes.released import PREVIOUS
 
@@ -66,4 +66,11 @@ def test_the_gate_gets_the_files_that_have_changed_or_read_the_manual(tree, caps
 
 
 def test_a_test_file_that_has_changed_since_a_release_is_found():
-    assert "authorization/test_external_authz.py" in changed_files(PREVIOUS.commit, TESTS)
+    assert "local_cluster/test_cluster_from_file.py" in changed_files(PREVIOUS.commit, TESTS)
+
+
+def test_only_a_change_of_imports_is_no_change():
+    released = "from __future__ import annotations\ndef test():\n    import json\n    assert json.loads('1') == 1\n"
+    current = "import json\ndef test():\n    assert json.loads('1') == 1\n"
+    assert without_imports(released) == without_imports(current)
+    assert without_imports(released) != without_imports(current.replace("== 1", ">= 0"))
