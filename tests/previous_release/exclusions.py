@@ -7,6 +7,7 @@ _IN_PROCESS = "it runs an older release beside the code in pytest's process, and
 _OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
 
 EXCLUSIONS = {
+    "authorization/test_least_privilege_page.py": "it expects the table of `intentions learn` without a note",
     "consul/test_real_consul.py::test_consul_data_is_migrated": "it imports after a restore, which needs -overwrite",
     "local_cluster/test_cluster_from_file.py::test_a_check_with_a_long_interval_does_not_delay_a_start": (
         "it expects an hourly script to run six times within seconds"
