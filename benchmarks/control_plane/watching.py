@@ -41,6 +41,7 @@ class Counts:
     """The counters of one sidecar."""
 
     config = Configuration()
+    has_old_tls = False
 
     def report(self) -> ProxyReport:
         """Return the counts by calling service."""

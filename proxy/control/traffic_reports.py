@@ -178,7 +178,7 @@ class TrafficReports:
             calls=self.take_calls(),
             providers_to_refresh=sidecar.providers_to_refresh(),
             version=version,
-            has_old_tls=sidecar.config.tls_retry_pending or bool(sidecar.config.tls_error),
+            has_old_tls=sidecar.has_old_tls,
         )
         if not self.is_requested:
             return ack

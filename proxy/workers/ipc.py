@@ -125,6 +125,8 @@ class Applied(msgspec.Struct, tag="applied"):
     """The worker has applied the update."""
 
     number: int
+    has_old_tls: bool = False
+    """Whether it could not load the latest certificate or roots. A `Report` says when a retry has succeeded."""
 
 
 class Report(ProxyReport, tag="report", frozen=True):
@@ -134,6 +136,7 @@ class Report(ProxyReport, tag="report", frozen=True):
     metrics: Snapshot
     live_calls: int = 0
     ready: bool = False
+    has_old_tls: bool = False
     clusters: list[dict[str, Any]] = []
     sessions: dict[str, Any] = {}
     demands: tuple[Demand, ...] = ()

@@ -56,6 +56,7 @@ class WorkerProcess:
         self.changed = asyncio.Event()
         """Set when ``applied_sequence`` grows, or the worker has ended."""
         self.exited = False
+        self.has_old_tls = False
         self.report = Report(0, Snapshot())
         self.reports: dict[int, asyncio.Future[Report]] = {}
         """Pending report requests, by number."""
@@ -148,6 +149,7 @@ class WorkerProcess:
             return
         if isinstance(message, Applied):
             self.applied_sequence = max(self.applied_sequence, message.number)
+            self.has_old_tls = message.has_old_tls
             self.changed.set()
             return
         if isinstance(message, Observed):
@@ -164,6 +166,7 @@ class WorkerProcess:
             self.on_upstream_use(message.names)
             return
         self.report = message
+        self.has_old_tls = message.has_old_tls
         self.demands = merge_demands(self.demands, message.demands)
         self.breakdown = merged_rows((*self.breakdown, *message.breakdown))
         waiter = self.reports.pop(message.number, None)

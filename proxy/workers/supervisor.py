@@ -239,6 +239,11 @@ class WorkerGroup:
         configured = self.config.ready and self.config.registered
         return configured and self._running and self.pool.complete and not self.draining
 
+    @property
+    def has_old_tls(self) -> bool:
+        """Whether a worker could not load the latest certificate or roots."""
+        return any(worker.has_old_tls for worker in self.pool.workers.values())
+
     def live_calls(self) -> int:
         """Return the number of calls in flight when the workers last reported."""
         return self.reports.live_calls()

@@ -78,7 +78,7 @@ class Worker:
         proxy_task = asyncio.ensure_future(proxy.run(_no_updates()))
         receive_task = asyncio.ensure_future(self._receive_messages())
         await asyncio.sleep(0)  # let the proxy start serving
-        self._link.send(Applied(first.number))
+        self._link.send(Applied(first.number, proxy.has_old_tls))
         try:
             await asyncio.wait({proxy_task, receive_task}, return_when=asyncio.FIRST_COMPLETED)
             if receive_task.done():
@@ -93,12 +93,12 @@ class Worker:
         while (message := await self._link.receive()) is not None:
             if isinstance(message, Configure):
                 await self._proxy.apply(self._delta_decoder.apply_delta(message.update))
-                self._link.send(Applied(message.number))
+                self._link.send(Applied(message.number, self._proxy.has_old_tls))
             elif isinstance(message, Intercept):
                 self._proxy.roles.transparent.listen(self._receive_sockets(), message.host_ports)
             elif isinstance(message, Resolved):
                 await self._proxy.add_names(message.names)
-                self._link.send(Applied(message.number))
+                self._link.send(Applied(message.number, self._proxy.has_old_tls))
             elif isinstance(message, Drain):
                 self._proxy.start_drain(message.timeout_s, app_runs=message.app_runs, replaced=message.replaced)
             elif isinstance(message, AppEnded):
@@ -122,6 +122,7 @@ class Worker:
             metrics=proxy.metrics.snapshot(),
             live_calls=proxy.live_calls(),
             ready=proxy.ready,
+            has_old_tls=proxy.has_old_tls,
             clusters=proxy.upstreams.describe(),
             sessions=proxy.sessions(),
             demands=proxy.take_demands(),

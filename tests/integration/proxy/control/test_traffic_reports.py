@@ -37,6 +37,7 @@ class Counted:
     def __init__(self, **calls: int) -> None:
         self.calls = calls
         self.config = Configuration()
+        self.has_old_tls = False
         self.taps: list[int] = []
         self.take: Callable[[TappedCall], None] = lambda call: None
 

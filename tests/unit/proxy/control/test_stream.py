@@ -12,7 +12,6 @@ from aiohttp import web
 from cli.api.client import Api
 from cli.errors import NoAgent, NoLeader, Rejected, exit_code_of
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
-from proxy.config.configuration import Configuration
 from proxy.control.probes import Prober
 from proxy.control.stream import UpdateStream
 from proxy.control.traffic_reports import TrafficReports
@@ -41,7 +40,7 @@ async def agent(handler: Handler) -> AsyncIterator[str]:
 
 def unused_parts() -> tuple[TrafficReports, Prober]:
     """Return what reports of calls and makes trial calls, for a sidecar that is asked for neither."""
-    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple, config=Configuration()), 0.0), Prober(
+    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple, has_old_tls=False), 0.0), Prober(
         None, run_check
     )
 
