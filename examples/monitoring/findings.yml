@@ -378,7 +378,7 @@ groups:
         expr: 'lictor_finding{code="proxy-behind", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the current intentions or revocations are not enforced by <proxies> on {{ $labels.node }}, so denied calls may pass: <reason>", action: "lictor status shows the details; on {{ $labels.node }}: repair the agent or the proxy, or stop the proxy to end its calls. Then: lictor intentions confirm"}
+        annotations: {summary: "the current intentions or revocations are not <enforced> by <proxies> on {{ $labels.node }}, so denied calls may pass: <reason>", action: "lictor status shows the details; on {{ $labels.node }}: repair the agent or the proxy, or stop the proxy to end its calls. Then: lictor intentions confirm"}
       - alert: LictorFindingServiceNotRegistered
         expr: 'lictor_finding{code="service-not-registered", severity="problem"}'
         for: 1m

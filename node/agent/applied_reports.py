@@ -37,6 +37,8 @@ RECHECK_S = 1.0
 """How often a proxy that is behind or disconnected is looked at again."""
 PROBE_TIMEOUT_S = 0.5
 RETRY_S = 0.5
+_ENDING_UNNOTICED = frozenset((Reason.DISCONNECTED, Reason.SECOND_ENVOY, Reason.HOT_RESTART))
+"""No event tells when these end."""
 
 
 class AppliedReports:
@@ -81,7 +83,7 @@ class AppliedReports:
             if rows != self._reported or not self._is_delivered:
                 await self._send(rows)
             is_waiting = any(feed.applied.is_waiting for _, feed in self._streams.feeds())
-            is_unsettled = is_waiting or any(row.problem is Reason.DISCONNECTED for row in rows)
+            is_unsettled = is_waiting or any(_ENDING_UNNOTICED & {row.problem, row.doubt} for row in rows)
             await wait_for_event(self._changed, RECHECK_S if is_unsettled else None)
 
     async def _send(self, rows: tuple[AppliedProxy, ...]) -> None:
@@ -153,6 +155,9 @@ def _running_row(sidecar_id: str, feed: SidecarFeed, now: float) -> AppliedProxy
         problem=_problem(feed, now),
         gateway=feed.proxy.gateway,
     )
+    rivals = feed.applied.rivals(now)
+    if Reason.SECOND_ENVOY in rivals:
+        return replace(row, problem=Reason.SECOND_ENVOY)
     if (inputs := feed.applied.inputs) is None:
         return row
     return replace(
@@ -161,6 +166,7 @@ def _running_row(sidecar_id: str, feed: SidecarFeed, now: float) -> AppliedProxy
         destinations=_destinations(inputs.views),
         leaf_root=inputs.leaf_root,
         default_allow=inputs.default_allow,
+        doubt=Reason.LONG_DRAIN if feed.may_drain_long else next(iter(rivals), None),
     )
 
 

@@ -107,6 +107,7 @@ class UpdateStream:
         ``app_error`` returns why the app cannot be reached there.
         """
         self._replaces, self._shared = replaces, shared
+        self._is_taking_over = bool(replaces)
         self._wraps_app = wraps_app
         self._network = network
         self._namespace_flags, self._app_error = namespace_flags, app_error
@@ -289,6 +290,12 @@ class UpdateStream:
         if self._traffic.make_due():
             self._send_fresh_ack()
 
+    def finish_takeover(self) -> None:
+        """Report that the previous process, if any, has handed over. It opens a stream of its own at that point."""
+        if self._is_taking_over:
+            self._is_taking_over = False
+            self._send_fresh_ack()
+
     async def report_now(self) -> None:
         """Report the calls since the last report, which would be lost with this process."""
         if self._traffic.make_due() and not self.replaced:
@@ -369,6 +376,7 @@ class UpdateStream:
                 former_endpoints=former,
                 draining=self._draining,
                 finished=self._finished,
+                is_taking_over=self._is_taking_over,
                 open_calls=open_calls,
                 app_error=self._app_error(),
                 probe_reports=tuple(self._prober.take_results()),

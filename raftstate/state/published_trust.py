@@ -58,6 +58,11 @@ def bundle_fingerprint(store: Store) -> str:
     return fingerprint(*(root.root_cert for root in certificate_authority.roots(store).value.roots))
 
 
+def revocation_digests(store: Store) -> tuple[int, int]:
+    """Return the digests of a complete copy that was made from `revocations`, and from `whole_trust`."""
+    return _within(store, REVOCATION_BYTES_MAX).digest, _within(store, 0).digest
+
+
 def revocations(store: Store, buckets: str) -> ReadResult:
     """The revocations in some buckets, given as two hex digits each."""
     published = _within(store, REVOCATION_BYTES_MAX)

@@ -8,6 +8,8 @@ also works after a restore or a long outage.
 import hashlib
 import zlib
 from dataclasses import dataclass, field
+from functools import reduce
+from operator import xor
 
 from raftstate.model.rows.certificates import Revocation, RevocationKey
 from raftstate.model.wire import to_msgpack
@@ -48,6 +50,11 @@ class RevocationBuckets:
         group_remove(self.rows, bucket_of(row.key), row.key)
         self.digests[bucket_of(row.key)] ^= _hash(row)
         self.size -= size_of(row)
+
+    @property
+    def digest(self) -> int:
+        """The digest of all rows."""
+        return reduce(xor, self.digests)
 
     def copy(self) -> RevocationBuckets:
         """Return a copy that can be changed."""

@@ -29,13 +29,14 @@ from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.registered import fetch_registration, preserved_fields
 from node.processes.sidecar.startup import Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
+from raftstate.model.proxy.draining import SHORT_DRAIN_KEY
 from raftstate.model.proxy.envoy_keys import ignored_key_warnings
 from raftstate.model.proxy.settings import settings_of
 from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_ip, parse_address
 lazy from cli.commands.connect.gateway import gateway_as_consul
 lazy from node.api.client.results import AgentServiceRow, ProxyRow
-lazy from node.processes.sidecar.envoy_run import EnvoyPlan, run_envoy
+lazy from node.processes.sidecar.envoy_run import EnvoyPlan, has_short_drain, run_envoy
 lazy from node.processes.sidecar.ports import UPSTREAM, sidecar_ports
 
 GRPC_PORT = 8502
@@ -392,6 +393,7 @@ def envoy(args: Args) -> int:
         return 0
     # Only now is it known where Envoy runs. A printed bootstrap may be for a container.
     envoy_config["node"]["metadata"][NETWORK_METADATA_KEY] = network_identity()
+    envoy_config["node"]["metadata"][SHORT_DRAIN_KEY] = has_short_drain(args.rest)
     if xds_path:
         envoy_config["node"]["metadata"][ON_AGENT_SOCKET] = True
     return run_envoy(

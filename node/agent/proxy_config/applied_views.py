@@ -4,9 +4,13 @@ from collections import deque
 
 import msgspec
 
+from node.backend.protocol.enforcement_rpcs import Reason
+
 PENDING_MAX = 64
 STALLED_AFTER_S = 2.5
 """A proxy normally confirms within this time, even an Envoy that drains."""
+RIVAL_GONE_AFTER_S = 5.0
+"""An Envoy whose stream is rejected tries again at least every 2 s."""
 
 
 class Inputs(msgspec.Struct, frozen=True):
@@ -32,6 +36,8 @@ class AppliedViews:
         """None until the proxy has applied a complete configuration."""
         self._version = 0
         self._pending: deque[_Pending] = deque()
+        self._rivals: dict[Reason, float] = {}
+        """When another Envoy last asked for this stream."""
 
     @property
     def is_waiting(self) -> bool:
@@ -41,6 +47,18 @@ class AppliedViews:
     def is_stalled(self, now: float) -> bool:
         """Whether the proxy should have applied newer inputs by now."""
         return self.is_waiting and now - self._pending[0].since >= STALLED_AFTER_S
+
+    def record_rival(self, now: float, *, is_configured: bool) -> None:
+        """Record that another Envoy has asked for this stream.
+
+        If that one has a configuration, it serves with it. Otherwise it may be the new process of a hot restart. The
+        old process then keeps the stream, and ACKs listeners without applying them.
+        """
+        self._rivals[Reason.SECOND_ENVOY if is_configured else Reason.HOT_RESTART] = now
+
+    def rivals(self, now: float) -> set[Reason]:
+        """Return what follows from the other Envoys that are still asking."""
+        return {reason for reason, seen_at in self._rivals.items() if now - seen_at < RIVAL_GONE_AFTER_S}
 
     def record_sent(self, version: int, inputs: Inputs, now: float) -> bool:
         """Record that the updates up to a version reflect these inputs. Return whether they are new."""

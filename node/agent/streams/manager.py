@@ -142,6 +142,9 @@ class SidecarStreams:
             awaits_app = can_probe_app and registered is not None and registered.origin.awaits_app
         previous = self._connected.get(sidecar_id)
         if previous is None or not (previous.yields_stream or (replaces and previous.owner.pid == replaces)):
+            if previous is not None and capabilities.is_envoy:
+                previous.feed.applied.record_rival(asyncio.get_running_loop().time(), is_configured=resumes)
+                self.changes.notify()
             previous = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
@@ -279,7 +282,7 @@ class SidecarStreams:
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         if ack.open_calls is not None:
             self.call_counter.record(sidecar_id, pid, ack.open_calls)
-        enforced_version = 0 if ack.has_old_tls else ack.version
+        enforced_version = 0 if ack.has_old_tls or ack.is_taking_over else ack.version
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.owner.pid != pid:
             if (feed := self._draining_processes.get((sidecar_id, pid))) is not None:

@@ -46,7 +46,7 @@ class State(StrEnum):
     DOWN = "down"
     """Its host has failed. It may be cut off, or come back with what it had."""
     UNKNOWN = "unknown"
-    """It cannot say what it has applied."""
+    """It cannot say what it has applied, or when it closes the connections that are denied."""
     LENIENT = "lenient"
     """It has applied the change, but lets denied calls pass on purpose."""
 
@@ -59,6 +59,7 @@ class Reason(StrEnum):
     STALLED = "stalled"
     REJECTED = "rejected"
     DISCONNECTED = "disconnected"
+    SECOND_ENVOY = "second-envoy"
     AGENT_FAILED = "agent-failed"
     ALLOWS_BY_DEFAULT = "allows-by-default"
     OLD_LEAF = "old-leaf"
@@ -66,6 +67,8 @@ class Reason(StrEnum):
     HOST_FAILED = "host-failed"
     NATIVE = "native"
     OTHER_PROXY = "other-proxy"
+    LONG_DRAIN = "long-drain"
+    HOT_RESTART = "hot-restart"
     OLD_AGENT = "old-agent"
     OLD_SERVER = "old-server"
     OLD_PROXY = "old-proxy"
@@ -80,7 +83,7 @@ class Reason(StrEnum):
 
 _STATES = {
     Reason.HOST_FAILED: State.DOWN,
-    **dict.fromkeys((Reason.NATIVE, Reason.OTHER_PROXY), State.UNKNOWN),
+    **dict.fromkeys((Reason.NATIVE, Reason.OTHER_PROXY, Reason.LONG_DRAIN, Reason.HOT_RESTART), State.UNKNOWN),
     **dict.fromkeys((Reason.OLD_AGENT, Reason.OLD_SERVER, Reason.OLD_PROXY), State.UNKNOWN),
     **dict.fromkeys((Reason.AUDIT, Reason.PERMISSIVE), State.LENIENT),
 }
@@ -103,6 +106,8 @@ class AppliedProxy(msgspec.Struct, frozen=True, array_like=True):
     leaf_root: str = ""
     """The ID of the root that has signed its leaf."""
     default_allow: bool = False
+    doubt: Reason | None = None
+    """Why open connections may outlast what it has applied."""
 
 
 class ReportApplied(OperatorRpc[None], frozen=True):
@@ -124,8 +129,8 @@ class Origin(Wire, frozen=True):
     datacenter: str
     replicated_index: int = 0
     """The primary datacenter's index of the last change to the intentions or entries."""
-    revocations: tuple[tuple[str, str, str], ...] = ()
-    """The keys of the revocations in the newest write. They can arrive in any order."""
+    revocation_digests: tuple[int, ...] = ()
+    """A complete copy of the revocations has one of these digests. Empty if nothing is revoked."""
     roots: str = ""
     """The fingerprint of all trusted roots."""
 
@@ -138,7 +143,9 @@ class ProxyProblem(Wire, frozen=True):
     service: str
     reason: Reason
     lag_seconds: float = 0.0
-    """For how long it is known to have been behind."""
+    """For how long it is known to have been behind or, without ``has_report``, to have confirmed nothing."""
+    has_report: bool = True
+    """Whether a server knows what it has applied. If not, it may well be current."""
 
 
 class Enforcement(Wire, frozen=True):
@@ -190,6 +197,7 @@ class ProxyStatus(msgspec.Struct, frozen=True, array_like=True):
     reason: Reason | None = None
     """None if it has confirmed."""
     lag_s: float = 0.0
+    has_report: bool = True
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):

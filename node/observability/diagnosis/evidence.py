@@ -165,6 +165,10 @@ class Evidence:
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
     lagging: Sequence[ProxyProblem] = ()
     """The proxies that have not applied the stored intentions or revocations."""
+    hidden_lag: frozenset[str] | None = frozenset()
+    """The services of the lagging proxies that the token may not read; None if it is unknown which proxies lag."""
+    lag_error: str = ""
+    """Why the request for the lagging proxies has failed."""
     restored_callers: frozenset[str] = frozenset()
     """The services whose calls were just rejected for a revocation that no longer exists."""
     orders: Sequence[CertificateStatus] = ()
@@ -276,6 +280,10 @@ class Evidence:
         nodes = {*self.nodes_of(service), *(row.node.node for row in self.endpoints.get(service, ()))}
         silent = nodes & {*self.traffic.silent, *self.liveness.failed}
         return sorted(silent | self._lagging_nodes.get(service, set()))
+
+    def is_unconfirmed(self, service: str) -> bool:
+        """Whether any proxy of a service may not have the current intentions, even if it cannot be named."""
+        return self.hidden_lag is None or service in self.hidden_lag or bool(self.unconfirmed_nodes(service))
 
     @cached_property
     def _lagging_nodes(self) -> Mapping[str, set[str]]:

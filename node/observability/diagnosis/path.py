@@ -95,6 +95,8 @@ class Path(Wire, frozen=True):
     verdict: Verdict = Verdict()
     lagging: tuple[ProxyProblem, ...] = ()
     """If the calls are denied or revoked: the destination's proxies that may not know that."""
+    unconfirmed: str = ""
+    """If the calls are denied or revoked: why it is not known that all those proxies enforce that."""
     request: tuple[str, str] | None = None
     """The method and target of the one request to explain, if any."""
     sent_target: str = ""

@@ -79,7 +79,11 @@ def explain(diagnosis: Diagnosis, path: Path) -> Answer:
 
 def _explain(diagnosis: Diagnosis, path: Path) -> Answer:
     if (finding := next(_on_path(diagnosis, path), None)) is not None:
-        return Answer(path, reason_for(diagnosis, with_process(diagnosis.evidence, finding), path))
+        reason = reason_for(diagnosis, with_process(diagnosis.evidence, finding), path)
+        if path.unconfirmed and reason.cause in ("denied", "revoked"):
+            doubt = f"Not verified: that the proxies of {path.verdict.service or path.service} enforce this"
+            reason = replace(reason, text=f"{reason.text.rstrip('.')}. {doubt} ({path.unconfirmed})")
+        return Answer(path, reason)
     if path.routed_to:
         targets = " and ".join(path.routed_to)
         finding = codes.ROUTED_ELSEWHERE(

@@ -286,5 +286,12 @@ def command_line(config_path: str, admin_file: str, arguments: Sequence[str]) ->
     return [*kept, *arguments]
 
 
+def has_short_drain(arguments: Sequence[str]) -> bool:
+    """Whether Envoy, with these arguments of the user, drains no longer than a confirmation waits."""
+    words = " ".join(command_line("", "", arguments)).split()
+    seconds = _value_of("--drain-time-s", words)
+    return seconds.isdecimal() and int(seconds) <= ENVOY_LISTENER_DRAIN_S
+
+
 def _value_of(option: str, arguments: Sequence[str]) -> str:
     return next((value for name, value in itertools.pairwise(arguments) if name == option), "")

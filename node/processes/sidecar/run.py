@@ -233,6 +233,7 @@ class Runner:
     def finish_startup(self) -> None:
         """Own the registration from here on, and store the sockets with the service manager."""
         self.replaces = ""
+        self.stream.finish_takeover()
         self.sidecar.sockets.finish_startup()
 
     def hand_over(self, drain_s: float) -> None:

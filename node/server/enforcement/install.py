@@ -11,7 +11,7 @@ def install(core: ServerCore) -> None:
     """Add the RPCs."""
     times = ChangeTimes(core.store, core.replica.watches)
     reports = AppliedReports(core.node.name, core.backend, core.store, times)
-    surveys = Surveys(core.datacenter, core.replica, reports, core.peers.ask, core.nodes.other_servers)
+    surveys = Surveys(core.datacenter, core.replica, reports, times.age_s, core.peers.ask, core.nodes.other_servers)
     core.handlers.add(ReportApplied, reports.record)
     core.handlers.add(CompareApplied, reports.compare)
     core.handlers.add(GetEnforcement, surveys.run)

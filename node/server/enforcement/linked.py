@@ -1,12 +1,13 @@
 """Tells whether a change in a federated datacenter has arrived in this one. Pure."""
 
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Origin, Subject
-from raftstate.model.rows.certificates import RevocationKey
+from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.replication import ReplicationState
 from raftstate.model.values.clusters import cluster_of
 from raftstate.state.linked_trust import LINKED_REVOCATIONS, LINKED_TRUST, fingerprint, trusted_rows
-from raftstate.state.published_trust import bundle_fingerprint
+from raftstate.state.published_trust import bundle_fingerprint, revocation_digests
 from raftstate.state.replication import STATE
+from raftstate.state.revocation_buckets import RevocationBuckets
 from raftstate.state.store import Store
 
 ARRIVAL_KEYS = (STATE, LINKED_TRUST, LINKED_REVOCATIONS)
@@ -17,15 +18,10 @@ def origin_of(store: Store, datacenter: str, replication: ReplicationState, ques
     """Describe this datacenter's current state for the others."""
     own_index = store.global_changes.last_index or store.index_of([("intentions",)])
     index = replication.source_index if replication.is_secondary else own_index
-    revocations = _newest_revocations(store) if Subject.REVOCATIONS in question.subjects else ()
+    has_revocations = Subject.REVOCATIONS in question.subjects and store.revocations.rows
+    digests = revocation_digests(store) if has_revocations else ()
     roots = bundle_fingerprint(store) if Subject.ROOTS in question.subjects else ""
-    return Origin(datacenter, index, revocations, roots)
-
-
-def _newest_revocations(store: Store) -> tuple[RevocationKey, ...]:
-    rows = store.revocations.rows.values()
-    newest_index = max((row.create_index for row in rows), default=0)
-    return tuple(row.key for row in rows if row.create_index == newest_index and not row.is_expired)
+    return Origin(datacenter, index, digests, roots)
 
 
 def has_arrived(store: Store, replication: ReplicationState, question: GetEnforcement) -> bool:
@@ -42,8 +38,17 @@ def _has_trust(store: Store, origin: Origin) -> bool:
     cluster = cluster_of(origin.datacenter)
     trust = next((row for row in trusted_rows(store) if row.cluster == cluster), None)
     if trust is None:
-        return not origin.revocations  # its proxies trust no root of that datacenter
+        return not origin.revocation_digests  # its proxies trust no root of that datacenter
     if origin.roots not in ("", fingerprint(*trust.roots)):
         return False
-    missing = {key for key in origin.revocations if (cluster, *key) not in store.linked_revocations.rows}
-    return missing <= {row.key for row in trust.revocations}
+    return not origin.revocation_digests or _copy_of(store, trust).digest in origin.revocation_digests
+
+
+def _copy_of(store: Store, trust: LinkedTrust) -> RevocationBuckets:
+    """Return a cluster's revocations. They are a part of its row until the upgrade is finalized."""
+    if (stored := store.linked_revocations.by_cluster.get(trust.cluster)) is not None:
+        return stored
+    copy = RevocationBuckets()
+    for row in trust.revocations:
+        copy.add(row)
+    return copy

@@ -43,6 +43,8 @@ class _Report(msgspec.Struct, frozen=True):
     """The loop time of that process's first report."""
     number: int
     proxies: tuple[AppliedProxy, ...]
+    blank_since: dict[str, float]
+    """By ID: the loop time since which a running proxy has confirmed nothing."""
 
 
 class AppliedReports:
@@ -65,10 +67,13 @@ class AppliedReports:
         last = self._reports.get(node)
         if last is None:
             self._make_room()
+        now = self._loop.time()
+        blank_since = {row.id: now for row in proxies if row.is_running and row.views is None}
         if last is None or last.process != rpc.process:
-            self._reports[node] = _Report(rpc.process, self._loop.time(), rpc.number, proxies)
+            self._reports[node] = _Report(rpc.process, now, rpc.number, proxies, blank_since)
         elif rpc.number > last.number:
-            self._reports[node] = _Report(rpc.process, last.since, rpc.number, proxies)
+            blank_since = {id: last.blank_since.get(id, now) for id in blank_since}
+            self._reports[node] = _Report(rpc.process, last.since, rpc.number, proxies, blank_since)
         if self._loop.time() >= self._awaited_until:
             await wait_for_event(self._release, HOLD_S)
 
@@ -95,8 +100,9 @@ class AppliedReports:
         statuses = []
         for node in list(self._reports) if rpc.nodes is None else rpc.nodes:
             if (report := self._reports.get(node)) is not None:
-                age_s = self._loop.time() - report.since
-                statuses.append(NodeStatus(node, age_s, comparison.of(report.proxies), report.process, report.number))
+                now = self._loop.time()
+                proxies = comparison.of(report, now)
+                statuses.append(NodeStatus(node, now - report.since, proxies, report.process, report.number))
                 await pause()
         return statuses
 
@@ -124,13 +130,16 @@ class _Comparison:
         self._current_index = cache(current_index)
         self._age_s = age_s
 
-    def of(self, rows: tuple[AppliedProxy, ...]) -> tuple[ProxyStatus, ...]:
+    def of(self, report: _Report, now: float) -> tuple[ProxyStatus, ...]:
         """Return the state of those rows that are affected."""
         statuses = []
-        for row in rows:
+        for row in report.proxies:
             if subjects := self._scope.subjects_of(row.gateway, (row.service, *row.destinations)):
                 reason, lag_s = self._judge(row, subjects)
-                statuses.append(ProxyStatus(row.id, row.service, row.is_running, reason, lag_s))
+                has_report = row.views is not None
+                if not has_report:
+                    lag_s = now - report.blank_since.get(row.id, now)
+                statuses.append(ProxyStatus(row.id, row.service, row.is_running, reason, lag_s, has_report))
         return tuple(statuses)
 
     def _judge(self, row: AppliedProxy, subjects: frozenset[Subject]) -> tuple[Reason | None, float]:
@@ -144,7 +153,7 @@ class _Comparison:
             return Reason.ALLOWS_BY_DEFAULT, 0.0
         if row.is_running and self._question.leaf_root not in ("", row.leaf_root):
             return row.problem or Reason.OLD_LEAF, 0.0
-        return None, 0.0
+        return row.doubt, 0.0
 
     def _missed_indexes(self, views: dict[str, int], subjects: frozenset[Subject]) -> list[int]:
         """Return the current indexes of the views that are behind. A higher index is from before a restore."""

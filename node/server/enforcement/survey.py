@@ -59,12 +59,14 @@ class Surveys:
         datacenter: LocalDatacenter,
         replica: Replica,
         reports: AppliedReports,
+        age_s: Callable[[int], float],
         ask_server: AskServer,
         other_servers: Callable[[], Iterable[tuple[str, str]]],
     ) -> None:
         self._datacenter = datacenter
         self._replica = replica
         self._reports = reports
+        self._age_s = age_s
         self._ask_server = ask_server
         self._other_servers = other_servers
         self._loop = asyncio.get_running_loop()
@@ -136,7 +138,8 @@ class Surveys:
         for node in {*registered, *reported} if request.nodes is None else request.nodes:
             store = self._datacenter.store
             rows = [row for row in registered.get(node, ()) if (node, row.id) in store.services.rows]
-            found[node] = [*verdicts_of(store, node, rows, reported.get(node, ()), has_old_servers=has_old_servers)]
+            statuses = reported.get(node, ())
+            found[node] = [*verdicts_of(store, node, rows, statuses, self._age_s, has_old_servers=has_old_servers)]
             await pause()
         return found
 
@@ -168,7 +171,8 @@ class Surveys:
                 enforced += reason is None
             if reason is not None:
                 lag_s = round(status.lag_s, 1) if status.is_running else 0.0
-                problems.append(ProxyProblem(verdict.node, status.id, status.service, reason, lag_s))
+                problem = ProxyProblem(verdict.node, status.id, status.service, reason, lag_s, status.has_report)
+                problems.append(problem)
         problems.sort(key=lambda problem: (problem.node, problem.id))
         return Enforcement(question.index if has_change else 0, origin, enforced, tuple(problems))
 

@@ -1,6 +1,6 @@
 """Judges the proxies of one node by its last report, by the catalog and by their ports. Pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -37,10 +37,14 @@ def verdicts_of(
     node: str,
     registered: Sequence[ServiceInstance],
     reported: Sequence[ProxyStatus],
+    age_s: Callable[[int], float],
     *,
     has_old_servers: bool,
 ) -> Iterator[Verdict]:
-    """Yield a verdict for each affected proxy that is in the catalog, or that a live agent has reported."""
+    """Yield a verdict for each affected proxy that is in the catalog, or that a live agent has reported.
+
+    ``age_s`` returns how old an index is at least.
+    """
     row = store.nodes.rows.get(node)
     if row is None:
         return
@@ -50,7 +54,7 @@ def verdicts_of(
     statuses = {} if is_old else _by_id(reported)
     for proxy in registered:
         checks = store.checks.by_instance.get((node, proxy.id), {})
-        status = _status_of(proxy, checks, statuses.pop(proxy.id, None), has_agent=liveness is not None)
+        status = _status_of(proxy, checks, statuses.pop(proxy.id, None), age_s, has_agent=liveness is not None)
         if _is_behind(status) and (is_old or has_old_servers):
             status = replace(status, reason=Reason.OLD_AGENT if is_old else Reason.OLD_SERVER)
         elif _is_behind(status) and has_failed:
@@ -75,17 +79,23 @@ def with_port(verdict: Verdict, port: Port) -> Verdict:
 
 
 def _status_of(
-    proxy: ServiceInstance, checks: Mapping[tuple[str, str], Check], reported: ProxyStatus | None, *, has_agent: bool
+    proxy: ServiceInstance,
+    checks: Mapping[tuple[str, str], Check],
+    reported: ProxyStatus | None,
+    age_s: Callable[[int], float],
+    *,
+    has_agent: bool,
 ) -> ProxyStatus:
     service = destination_of(proxy)
     if proxy.proxy is None:
         return ProxyStatus(proxy.id, service, True, Reason.NATIVE)
-    has_connected = has_agent and any(check.name == STREAM_CHECK for check in checks.values())
-    if reported is not None and (has_connected or reported.reason is not Reason.DISCONNECTED):
+    stream = next((check for check in checks.values() if has_agent and check.name == STREAM_CHECK), None)
+    if reported is not None and (stream is not None or reported.reason is not Reason.DISCONNECTED):
         return reported
-    if has_connected:
-        is_running = any(check.name == STREAM_CHECK and check.status != CRITICAL for check in checks.values())
-        return ProxyStatus(proxy.id, service, is_running, Reason.UNCONFIRMED)
+    if stream is not None:
+        is_running = stream.status != CRITICAL
+        lag_s = age_s(stream.modify_index)
+        return ProxyStatus(proxy.id, service, is_running, Reason.UNCONFIRMED, lag_s, has_report=False)
     own_checks = [check for check in checks.values() if is_listening_check(check)]
     may_run = reported is not None or all(check.status != CRITICAL for check in own_checks)
     return ProxyStatus(proxy.id, service, may_run, Reason.OTHER_PROXY)

@@ -10,6 +10,8 @@ from raftstate.model.wire import Wire
 DEFAULT_DRAIN_S = 300.0
 ENVOY_LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open. A revocation takes this long."""
+SHORT_DRAIN_KEY = "lictor.short_drain"
+"""True in the metadata of an Envoy whose drain time is no longer than that. xDS has no other way to tell."""
 OPEN_CALLS_PATH = "/v1/agent/open-calls"
 UNKNOWN_CALLER = ""
 

@@ -3,28 +3,40 @@
 import asyncio
 import itertools
 import json
+import os
+import resource
 import shlex
 import socket
 from contextlib import aclosing
+from dataclasses import replace as replace_fields
 from pathlib import Path
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from node.agent.applied_reports import AppliedReports
 from node.backend.acl.access_control import without_acls
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Reason, Subject, get_enforcement
 from node.errors import NoLeader, Unsupported
 from node.observability.diagnosis.rules import enforcement as rules
+from node.processes.sidecar.run import Runner
+from node.processes.sidecar.upstreams import UpstreamSpec
 from node.server.enforcement.reports import HOLD_S
+from node.server.mesh_ca import linked_revocations
+from proxy.control.stream import UpdateStream
+from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.sidecar_headers import Capabilities
 from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META
 from raftstate.state import changes
+from raftstate.state.commands import KVDelete, KVSet
+from raftstate.state.levels import HOLD_KEY, KEY
 from tests.support.nodes.enforcing import Site, site
 from tests.support.nodes.peering import peer
 from tests.support.promises import PATIENCE_S, eventually
+from tests.support.sidecars.reserved_plan import with_reserved_ports
 
 DENY = ("intentions", "create", "-replace", "-deny", "web", "db")
 ALLOW = ("intentions", "create", "-replace", "web", "db")
@@ -438,3 +450,138 @@ async def test_ending_a_peers_access_waits(tmp_path: Path) -> None:
         mesh.mute("db-1", is_muted=False)
         await mesh.enforced("intentions", "confirm", "-linked-trust", "db")
         assert not sidecar.config.linked_trust
+
+
+@pytest.mark.slow
+async def test_one_worker_that_cannot_load_the_new_roots_confirms_nothing(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        group: Any = (await mesh.start("db-1", workers=2)).sidecar
+        await mesh.enforced("intentions", "confirm", "-roots")
+        pid = group.pool.pids[0]
+        limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        assert (await mesh.lictor("ca", "rotate"))[0] == 0
+        await eventually(lambda: len(group.config.roots), equals=2)
+        code, output = await mesh.lictor("intentions", "confirm", "-roots", "-confirm-within=2s")
+        assert (code, DB in output) == (7, True), output
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+        await mesh.enforced("intentions", "confirm", "-roots")
+        assert group.pool.restarts == 0
+
+
+@pytest.mark.slow
+async def test_a_datacenter_that_lacks_an_earlier_revocation_confirms_nothing(tmp_path: Path) -> None:
+    fitting = linked_revocations._fitting
+    async with site(tmp_path, datacenters=2, clients=0) as mesh:
+        await mesh.start("db-1", "server-1", "dc2")
+        await mesh.enforced("identity", "revoke", "-service", "cron")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(
+                linked_revocations,
+                "_fitting",
+                lambda rows, room: fitting([row for row in rows if row.value != "web"], room),
+            )
+            await mesh.behind("identity", "revoke", "-service", "web")
+            await mesh.dc1.put("/v1/connect/revocations", {"Kind": "service", "Value": "job"})
+            code, output = await mesh.lictor("intentions", "confirm", "-revocations", "-confirm-within=2s")
+            assert (code, "the change has not reached this datacenter" in output) == (7, True), output
+        assert (await mesh.lictor("identity", "restore", "-service", "web"))[0] == 0
+        await mesh.enforced("intentions", "confirm", "-revocations")
+
+
+@pytest.mark.slow
+async def test_why_and_status_say_when_they_cannot_tell_whether_a_denial_is_enforced(tmp_path: Path) -> None:
+    async def fail(*_: Any) -> None:
+        raise error
+
+    async def why(token: str | None = None) -> str:
+        return " ".join((await mesh.lictor("why", "web", "db", token=token))[1].split())
+
+    async with site(tmp_path, acl=True, clients=0) as mesh:
+        await mesh.start("db-1", "server-1")
+        await mesh.start("web-1", "server-1", upstreams=(UpstreamSpec("db"),))
+        await mesh.enforced(*DENY)
+        assert "Not verified" not in await why()
+
+        error: Exception
+        for error, is_failure in ((NoLeader(), True), (Unsupported("unknown operator RPC"), False)):  # noqa: B007
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("node.observability.diagnosis.collector.enforcement.get_enforcement", fail)
+                assert "Not verified: that the proxies of db enforce this" in await why()
+                output = " ".join((await mesh.lictor("status"))[1].split())
+                assert "db are denied" not in output
+                assert ("cannot tell whether the proxies" in output) == is_failure, output
+
+
+@pytest.mark.slow
+async def test_why_does_not_hide_that_a_hidden_proxy_is_behind(tmp_path: Path) -> None:
+    text = 'service_prefix "" { policy = "read" intentions = "read" } node "server-1" { policy = "read" }'
+    async with site(tmp_path, acl=True) as mesh:
+        await mesh.dc1.put("/v1/acl/policy", {"Name": "narrow", "Rules": text})
+        token = (await mesh.dc1.put("/v1/acl/token", {"Policies": [{"Name": "narrow"}]}))["SecretID"]
+        await mesh.start("db-1")
+        await mesh.start("db-2", "server-1")
+        await mesh.start("web-1", "server-1", upstreams=(UpstreamSpec("db"),))
+        await mesh.enforced("intentions", "confirm", on="3 proxies")
+        mesh.mute("db-1")
+        await mesh.behind(*DENY)
+        output = " ".join((await mesh.lictor("why", "web", "db", token=token))[1].split())
+        assert "Not verified: that the proxies of db enforce this" in output
+        assert "client-1" not in output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("silent", "method"), [(AppliedReports, "_send"), (UpdateStream, "_send_ack")])
+async def test_status_names_a_proxy_that_has_never_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, silent: type, method: str
+) -> None:
+    async def status() -> str:
+        return " ".join((await mesh.lictor("status"))[1].split())
+
+    async def is_named() -> bool:
+        return "not known to be enforced by db-1-sidecar-proxy on client-1" in await status()
+
+    monkeypatch.setattr(silent, method, lambda *_: asyncio.sleep(0))
+    async with site(tmp_path) as mesh:
+        await mesh.start("db-1")
+        assert "enforced" not in await status(), "a proxy that has just started"
+        await mesh.behind(*DENY)
+        await eventually(is_named)
+
+
+@pytest.mark.slow
+async def test_a_new_process_confirms_nothing_while_the_old_one_serves_without_a_stream(tmp_path: Path) -> None:
+    async with site(tmp_path) as mesh:
+        old = await mesh.start("db-1")
+        await mesh.enforced("intentions", "confirm")
+        mesh.mute("db-1")  # both have this process's ID
+        old.stream.announce_takeover()
+        plan = replace_fields(old.plan, public=replace(old.plan.public, port=0))
+        new = Runner(with_reserved_ports(plan), old.api, replaces=str(os.getpid()))
+        mesh.sidecars["new"] = new, asyncio.ensure_future(new.run())
+        try:
+            await asyncio.wait_for(new.configured.wait(), PATIENCE_S)
+            code, output = await mesh.lictor(*DENY, "-confirm-within=2s")
+            assert not old.sidecar.config.intentions
+            assert (code, DB in output) == (7, True), output
+            new.finish_startup()
+            await mesh.enforced(*DENY)
+        finally:
+            await mesh.stop("new")
+
+
+@pytest.mark.slow
+async def test_a_datacenter_confirms_revocations_before_its_upgrade_is_finalized(tmp_path: Path) -> None:
+    async with site(tmp_path, datacenters=2, clients=0) as mesh:
+        other = mesh.datacenters["dc2"]
+        leader = await other.leader()
+        await eventually(lambda: leader.level.current == LEVEL)
+        for command in (KVDelete(HOLD_KEY), KVSet(KEY, b"10")):
+            (await leader.backend.apply(command)).unwrap()
+        await other.stop()
+        await other.start()
+        await mesh.datacenters.wait_for_mesh()
+        await mesh.start("db-1", "server-1", "dc2")
+        for name in ("web", "job"):
+            await mesh.enforced("identity", "revoke", "-service", name)
+        assert not (await other.leader()).core.store().linked_revocations.rows

@@ -41,11 +41,14 @@ class Site:
         body = {"Name": instance.rpartition("-")[0], "ID": instance, "Port": APP_PORT, **fields}
         await self.datacenters[datacenter].put("/v1/agent/service/register", body, node=node)
 
-    async def start(self, instance: str, node: str = "client-1", datacenter: str = "dc1", kind: str = "") -> Runner:
+    async def start(
+        self, instance: str, node: str = "client-1", datacenter: str = "dc1", kind: str = "", **fields: Any
+    ) -> Runner:
         """Register ``SERVICE-NUMBER``, and run its sidecar or, with ``kind``, run it as a gateway."""
         await self.register(instance, node, datacenter, Kind=kind)
         name = instance.rpartition("-")[0]
-        plan = SidecarPlan(name, instance, 0 if kind else APP_PORT, drain_s=0, preserved_fields={}, gateway=kind)
+        port = 0 if kind else APP_PORT
+        plan = SidecarPlan(name, instance, port, drain_s=0, preserved_fields={}, gateway=kind, **fields)
         own = self.datacenters[datacenter]
         runner = Runner(with_reserved_ports(plan), Api(own.config.node(node).http_endpoint, token=own.token))
         self.sidecars[instance] = runner, asyncio.ensure_future(runner.run())

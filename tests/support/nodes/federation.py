@@ -220,6 +220,7 @@ async def federation(
     servers: int = 1,
     clients: int = 0,
     acl: bool = False,
+    xds: bool = False,
     settings: Mapping[str, str] | None = None,
 ) -> AsyncIterator[Federation]:
     """Run ``dc1``, ``dc2``, … with all links up. ``settings``: by datacenter; see `Federation.add`."""
@@ -229,7 +230,7 @@ async def federation(
         try:
             for name in (f"dc{number}" for number in range(1, datacenters + 1)):
                 extra, join = (settings or {}).get(name, ""), "" if name == "dc1" else "dc1"
-                made.add(name, servers=servers, clients=clients, acl=acl, settings=extra, join=join)
+                made.add(name, servers=servers, clients=clients, acl=acl, xds=xds, settings=extra, join=join)
             await asyncio.gather(*(datacenter.start() for datacenter in made.datacenters.values()))
             await made.wait_for_mesh()
             yield made

@@ -6,7 +6,7 @@ PROXY_BEHIND = Code(
     "proxy-behind",
     "sidecar",
     DEGRADED,
-    "the current intentions or revocations are not enforced by {proxies} on {node}, so denied calls may pass: "
+    "the current intentions or revocations are not {enforced} by {proxies} on {node}, so denied calls may pass: "
     "{reason}",
     "on {node}: repair the agent or the proxy, or stop the proxy to end its calls. Then: lictor intentions confirm",
 )

@@ -185,7 +185,7 @@ def denied(
         reason = f"the intention {describe(intention)} denies them"
         if (intention.source_name, intention.destination_name) == (source, target):
             code = codes.INTENTION_DENIES
-    if evidence.unconfirmed_nodes(target):
+    if evidence.is_unconfirmed(target):
         effect = f"once the intentions are enforced, {effect}"
     verdict = are_denied(evidence, target)
     return code(source=source, service=target, effect=effect, are_denied=verdict, reason=reason, **args)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason
+from node.observability.diagnosis.catalog.cluster import NOT_VERIFIED
 from node.observability.diagnosis.catalog.enforcement import PROXY_BEHIND
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, WARNING, Finding
@@ -21,11 +22,18 @@ def lagging_proxies(evidence: Evidence) -> Iterator[Finding]:
     return proxies_behind(proxy for proxy in evidence.lagging if proxy.lag_seconds >= NORMAL_LAG_S)
 
 
+@rule
+def unknown_lag(evidence: Evidence) -> Iterator[Finding]:
+    """The leader has not said which proxies are behind."""
+    if error := evidence.lag_error:
+        yield NOT_VERIFIED(reason=f"cannot tell whether the proxies enforce the current intentions: {error}")
+
+
 def are_denied(evidence: Evidence, service: str) -> str:
     """Return what can be said of the calls to a service that the intentions deny."""
     if nodes := evidence.unconfirmed_nodes(service):
         return f"should be denied (not confirmed on {join_names(nodes)})"
-    return "are denied"
+    return "should be denied (not confirmed)" if evidence.is_unconfirmed(service) else "are denied"
 
 
 def proxies_behind(proxies: Iterable[ProxyProblem]) -> Iterator[Finding]:
@@ -35,6 +43,10 @@ def proxies_behind(proxies: Iterable[ProxyProblem]) -> Iterator[Finding]:
         groups.setdefault((proxy.node, proxy.reason), []).append(proxy)
     for (node, reason), members in groups.items():
         ids = [proxy.id for proxy in members]
-        severity = DEGRADED if any(proxy.lag_seconds >= PROBLEM_LAG_S for proxy in members) else WARNING
+        # Reports are also missing for a while after their server has stopped, so that is only a warning.
+        lags_s = [proxy.lag_seconds for proxy in members if proxy.has_report]
+        severity = DEGRADED if max(lags_s, default=0.0) >= PROBLEM_LAG_S else WARNING
+        enforced = "enforced" if lags_s else "known to be enforced"
         for service in dict.fromkeys(proxy.service for proxy in members):
-            yield PROXY_BEHIND(severity, service=service, node=node, proxies=ids, reason=EXPLANATIONS[reason])
+            text = EXPLANATIONS[reason]
+            yield PROXY_BEHIND(severity, service=service, node=node, proxies=ids, enforced=enforced, reason=text)
