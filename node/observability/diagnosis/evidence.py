@@ -140,6 +140,8 @@ class Evidence:
     """The critical checks and the node warnings."""
     rejected_nodes: frozenset[str] = frozenset()
     """The failed nodes that last ran a release which the servers reject."""
+    unresponsive_nodes: frozenset[str] = frozenset()
+    """The nodes whose agents have left a probe unanswered. Their failure may not have been detected yet."""
     awaited_agents: Sequence[str] = ()
     """The nodes that still pass, although they have not reported to the rebuilt cluster."""
     services: frozenset[str] = frozenset()

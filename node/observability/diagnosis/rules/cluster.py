@@ -131,7 +131,10 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
                 output=one_line(check.output).rstrip("."), **as_reported(evidence, node, agent_case)
             )
     yield from (codes.AGENT_AWAITED(node=node, duration=duration(AWAITED_S)) for node in evidence.awaited_agents)
-    yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
+    unreported = sorted({*evidence.traffic.silent, *evidence.unresponsive_nodes})
+    yield from (codes.AGENT_SILENT(node=node) for node in unreported)
+    if evidence.is_complete and len(servers.names) == 2 and not (down or servers.non_voters or servers.former):
+        yield codes.TWO_SERVERS(servers=sorted(servers.names))
 
 
 def _failed_state(evidence: Evidence, node: str) -> str:

@@ -101,6 +101,22 @@ def test_a_server_is_a_problem_if_it_stays_down_and_no_other_may_fail(count: int
 
 
 @pytest.mark.parametrize(
+    ("servers", "codes"),
+    [
+        (Servers(frozenset("a")), []),
+        (Servers(frozenset("ab")), ["two-servers"]),
+        (Servers(frozenset("abc")), []),
+        (Servers(frozenset("abc"), non_voters=frozenset("c")), ["server-not-voting"]),
+        (Servers(frozenset("ab"), non_voters=frozenset("b")), ["server-not-voting"]),
+    ],
+)
+def test_two_servers_are_a_warning(servers: Servers, codes: list[str]) -> None:
+    diagnosis = diagnose(servers=servers, is_complete=True)
+    assert ([problem.code for problem in diagnosis.problems], diagnosis.is_healthy) == (codes, True)
+    assert "two-servers" not in [problem.code for problem in diagnose(servers=servers).problems], "one may be hidden"
+
+
+@pytest.mark.parametrize(
     ("rate", "decision", "code", "level"),
     [
         (5.0, Decision.DENIED, calls.CALLS_DENIED, REFUSED),
