@@ -22,7 +22,7 @@ from cli.terminal.output import note
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
 from node.api.client.client import DEFAULT_WAIT_S, UNREACHABLE_ADVICE, ApiClient, ClientOptions
 from node.api.client.idle_connections import IdleConnections
-from node.api.client.response import FILTERED_HEADER, RESTRICTED_HEADER, Response
+from node.api.client.response import RESTRICTED_HEADER, Response
 from node.api.client.tls_settings import TlsSettings
 
 API_FLAGS = (
@@ -59,6 +59,8 @@ class Api(ApiClient):
         super().__init__(address, wait_s, token, tls, **options)
         self.prints_json = prints_json
         """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
+        self.has_hidden_results = False
+        """Whether `report_filtered` has told the user that ACLs hide results."""
 
     @override
     def _settings(self) -> dict[str, Any]:
@@ -100,18 +102,19 @@ class Api(ApiClient):
 
     @override
     def report_filtered(self, response: Response[Any], *, is_empty: bool) -> None:
-        """Print a note if ACLs filtered the response.
+        """Print a note if ACLs filtered the response, unless this client has printed one.
 
         Raises UserFacingError if nothing is left, because an empty table would suggest that nothing exists.
         """
         restriction = response.headers.get(RESTRICTED_HEADER, "")
-        if response.headers.get(FILTERED_HEADER, "").lower() != "true" and not restriction:
+        if not response.is_filtered:
             return
         reason = "the token is not allowed to read" if self.token else "no token was given, so ACLs hide"
         advice = "Pass a token with read access: -token-file FILE, or LICTOR_HTTP_TOKEN"
         if restriction == "some":
-            note(f"Note: no token was given, so ACLs may hide some of the results. {advice}")
-            return
-        if is_empty and not self.prints_json:
+            reason = "no token was given, so ACLs may hide"
+        elif is_empty and not self.prints_json:
             raise CliError(f"{reason} the requested data. {advice}")
-        note(f"Note: {reason} some of the results. {advice}")
+        if not self.has_hidden_results:
+            note(f"Note: {reason} some of the results. {advice}")
+        self.has_hidden_results = True

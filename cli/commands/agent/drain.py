@@ -77,7 +77,7 @@ def drain(args: Args) -> None:
             advice += ". A pooled TCP connection stays open until the application or its caller closes it"
         raise CliError(f"timed out: {describe_open_calls(busy)}. {advice}")
     if not args.boolean("json"):
-        echo(f"Drained: {target}")
+        echo(f"Drained: {target}{_extent(api)}")
 
 
 @commands.add(
@@ -114,7 +114,11 @@ def undrain(args: Args) -> None:
             advice = "See lictor health and lictor maint"
         raise CliError(f"timed out: {problems}. {advice}")
     if not args.boolean("json"):
-        echo(f"Back in service: {target}")
+        echo(f"Back in service: {target}{_extent(api)}")
+
+
+def _extent(api: Api) -> str:
+    return ", but the instances that ACLs hide were not awaited" if api.has_hidden_results else ""
 
 
 def _select(api: Api, args: Args, command: str) -> _Target:

@@ -58,13 +58,14 @@ def maint(args: Args) -> None:
 def _note_open_calls(api: Api, instance: str) -> None:
     try:
         rows = fetch_open_calls(api, [instance] if instance else [])
+        is_partial = not instance and api.agent.services().send().is_filtered
     except UserFacingError:  # maintenance mode is enabled regardless
         return
     if busy := list(filter(is_busy, rows)):
         note(
             f"Note: {describe_open_calls(busy)}. To wait for them, run: lictor drain {one_line(instance) or '-host'}"
         )
-    elif any(row.has_proxy for row in rows):
+    elif any(row.has_proxy for row in rows) and not is_partial:
         note("No request or TCP connection from the mesh remains open.")
 
 

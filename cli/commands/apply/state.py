@@ -161,6 +161,7 @@ def _names_in(api: Api, folder: str) -> list[str]:
     """Return the names of the keys directly in a folder."""
     prefix = _addressable_prefix(folder)
     response = api.kv.keys(prefix, "/" if prefix == folder else None, verbatim=True).send(accepted=(404,))
+    api.report_filtered(response, is_empty=False)
     return [name for name in (response.json() if response.body else ()) if folder_of(name) == folder]
 
 

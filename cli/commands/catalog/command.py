@@ -86,7 +86,7 @@ def services(args: Args) -> None:
     api = Api.of(args)
     params = filter_params(args)
     if args.text("node"):
-        node = api.catalog.node(args.text("node"), params).fetch()
+        node = api.catalog.node(args.text("node"), params).visible()
         tags_by_service: dict[str, list[str]] = {}
         for row in node["Services"].values() if node else ():
             tags_by_service.setdefault(row["Service"], []).extend(row["Tags"] or ())
@@ -94,7 +94,7 @@ def services(args: Args) -> None:
         tags_by_service = api.catalog.services(params).rows()
     if print_if_json(args, tags_by_service):
         return
-    if not tags_by_service:
+    if not (tags_by_service or api.has_hidden_results):
         note("No services match the given query - try expanding your search.")
     for name, tags in sorted(tags_by_service.items()):
         echo(f"{name}  {one_line(','.join(sorted(set(tags))))}" if tags and args.boolean("tags") else name)

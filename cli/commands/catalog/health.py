@@ -56,7 +56,7 @@ def instance_rows(
     """
     sidecars = {}
     if entries:
-        for row in api.health.proxies(name).fetch():
+        for row in api.health.proxies(name).visible():
             proxy = row["Service"]["Proxy"]
             sidecars[row["Node"]["Node"], proxy.get("DestinationServiceID")] = row["Checks"]
     instances: list[tuple[object, ...]] = []

@@ -11,7 +11,7 @@ from cli.api.spellings import warn_of_other_spellings
 from cli.commands.catalog import exported_services
 from cli.commands.catalog.command import not_registered
 from cli.commands.catalog.health import INSTANCE_COLUMNS, instance_rows
-from cli.commands.observe.overview import problem_lines
+from cli.commands.observe.overview import note_traffic_gaps, problem_lines
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
@@ -193,12 +193,13 @@ def show(args: Args) -> None:
     if not instances:
         raise CliError(not_registered(name))
     entry = api.config.entry("service-defaults", name).find() or {}
-    traffic = api.mesh.traffic().fetch()
-    problems = [
-        problem
-        for problem in api.mesh.status().fetch()["Troubles"]
-        if name in (problem["Service"], problem["Source"])
-    ]
+    response = api.mesh.traffic().send()
+    traffic = response.json()
+    status = api.mesh.status().fetch()
+    problems = [problem for problem in status["Troubles"] if name in (problem["Service"], problem["Source"])]
+    note_traffic_gaps(response)
+    if unverified := status.get("Unverified"):
+        note(f"Note: problems may be missing: {one_line(unverified)}")
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
     upstreams = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
     if args.boolean("json"):

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from cli.api.member_versions import UNKNOWN, by_version, mixed_versions
 from cli.commands.check.diagnosis import SEE_STATUS
-from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
+from cli.commands.check.finding import FAILED, OK, WARNING, Finding, pluralize, within_limits
+from cli.commands.observe.overview import unreported_nodes
 from cli.terminal.output import name_list
 from raftstate.model.rows.catalog import NODE_WARNING
 from raftstate.model.rows.new_defaults import undecided
@@ -146,18 +147,19 @@ def sidecars(traffic: MeshTraffic, now: datetime.datetime) -> Iterator[Finding]:
         else:
             healthy += 1
     if healthy == len(rows):
-        yield Finding(
-            "sidecars", OK, f"{pluralize(healthy, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
-        )
+        text = f"{pluralize(healthy, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
+        nodes = name_list(unreported_nodes(traffic))
+        yield from within_limits([Finding("sidecars", OK, text)], nodes and f"no report from the agents of {nodes}")
 
 
 def processes(status: Status) -> Iterator[Finding]:
     """Evaluate whether ``/v1/mesh/status`` could have found a problem with a process."""
     troubles = status.get("Troubles", ())
     if "Error" in status:
-        yield Finding("processes", SKIPPED, status["Error"])
+        yield Finding("processes", FAILED, f"the diagnosis has failed: {status['Error']}")
     elif not any(problem["Cause"] in ("quorum", "sidecar") for problem in troubles):
-        yield Finding("processes", OK, "no agent reports a crash loop, a failed start or a disabled unit")
+        finding = Finding("processes", OK, "no agent reports a crash loop, a failed start or a disabled unit")
+        yield from within_limits([finding], status.get("Unverified", ""))
 
 
 def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:

@@ -14,7 +14,7 @@ from cli.api.outage import explain
 from cli.commands.check import cluster, host
 from cli.commands.check.diagnosis import diagnosed
 from cli.commands.check.dns import check_dns, check_dns_over_tcp
-from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
+from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, within_limits
 from cli.commands.check.transparent import transparent_proxy
 from cli.commands.observe.overview import mesh_status
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, Rejected, UsageError, UserFacingError
@@ -84,6 +84,7 @@ def check(args: Args) -> int:
 
 
 NO_AGENT = "no agent"
+_PASS_TOKEN = "pass a token with read access: -token-file FILE"  # noqa: S105
 
 
 def _load_config(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
@@ -274,11 +275,13 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
 def _query[T](
     name: str, read: Read[T], evaluate: Callable[[T], Iterable[Finding]], accepted: tuple[int, ...] = ()
 ) -> Iterator[Finding]:
-    """Query the agent and evaluate the response. A rejected request is a finding too."""
+    """Query the agent and evaluate the response. A request that is rejected or fails is a finding too."""
     try:
-        yield from evaluate(read.fetch(accepted=accepted))
+        response = read.send(accepted=accepted)
+        limit = "ACLs hide some of the results" if response.is_filtered else ""
+        yield from within_limits(evaluate(response.json()), limit, _PASS_TOKEN)
     except Rejected as error:
-        hint = "pass a token with read access: -token-file FILE" if error.status == 403 else ""
-        yield Finding(name, SKIPPED, str(error), hint)
+        status = FAILED if error.status in (500, 502) else SKIPPED
+        yield Finding(name, status, str(error), _PASS_TOKEN if error.status == 403 else "")
     except UserFacingError as error:
         yield Finding(name, FAILED, str(error))

@@ -1,5 +1,6 @@
 """The result of one check: a line of ``lictor check``."""
 
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +20,15 @@ class Finding:
     text: str
     hint: str = ""
     """How to fix the problem."""
+
+
+def within_limits(findings: Iterable[Finding], limit: str, hint: str = "") -> Iterator[Finding]:
+    """Yield the findings of a check. ``limit`` says what it could not see; if anything, the check has not passed."""
+    for finding in findings:
+        if limit and finding.status == OK:
+            yield Finding(finding.name, SKIPPED, f"unknown: {limit}", hint)
+        else:
+            yield finding
 
 
 def pluralize(number: int, singular: str, plural: str = "") -> str:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, cast
 from cli.api.client import Api
 from cli.commands.mesh.peering import styled_state
 from cli.errors import UserFacingError
-from cli.terminal.output import Styled, echo, one_line, print_table
+from cli.terminal.output import Styled, echo, name_list, note, one_line, print_table
 from node.api.client.response import Response
 from node.api.client.subject import Read
 from node.observability.diagnosis.findings import FailingCalls, is_cluster_cause
@@ -14,7 +14,7 @@ from raftstate.model.values.pod_identity import display_name
 
 if TYPE_CHECKING:
     from node.api.client import results
-    from node.api.client.results import DatacenterRow, MeshStatus, PeeringSummary, Problem
+    from node.api.client.results import DatacenterRow, MeshStatus, MeshTraffic, PeeringSummary, Problem
 
     class Status(MeshStatus, total=False):
         """The mesh's status, or the error of reading it."""
@@ -35,16 +35,34 @@ DIAGNOSIS_S = 20.0
 """Extra time for a diagnosis of the whole mesh. Each of its stages may wait for a node that is paused or cut off."""
 REMOTE_DIAGNOSIS_S = 30.0
 """Extra time for a diagnosis of another datacenter, which takes about 20 round trips to it."""
-NO_SIDECARS = "No service has a sidecar yet. See: lictor connect -help"
 HIDDEN_SIDECARS = (
     "ACLs may hide sidecars and calls: to see them, pass a token with service:read and node:read "
     "(-token-file FILE, or LICTOR_HTTP_TOKEN)"
 )
+RESTRICTED = "Not everything was checked, because the token lacks operator:read or acl:read."
 
 
 def get_diagnosis[T](api: Api, read: Read[T], takes_s: float = 0.0) -> Response[T]:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
     return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else takes_s)
+
+
+def unreported_nodes(traffic: MeshTraffic) -> list[str]:
+    """Return the nodes whose sidecars and calls are missing from the traffic, or out of date."""
+    return sorted((*traffic.get("Silent", ()), *traffic.get("Late", ())))
+
+
+def note_traffic_gaps(response: Response[MeshTraffic]) -> None:
+    """Tell the user why sidecars and calls may be missing."""
+    if nodes := unreported_nodes(response.json()):
+        note(f"No report from the agents of: {one_line(name_list(nodes))}")
+    if response.is_filtered:
+        note(HIDDEN_SIDECARS)
+
+
+def no_sidecars(*, is_partial: bool) -> str:
+    """Return what can be said if the traffic has no sidecar."""
+    return "No sidecar is visible." if is_partial else "No service has a sidecar yet. See: lictor connect -help"
 
 
 def mesh_status(api: Api, *, objects: bool = False) -> Status:
@@ -67,7 +85,7 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     yield from problem_lines(status["Troubles"])
     if status.get("Unverified"):
         yield f"The mesh is not verified: {status['Unverified']}.", "yellow"
-    elif not status["Troubles"] and status["Healthy"] and status.get("UnverifiedCalls"):
+    elif not status["Troubles"] and status["Healthy"] and (status.get("UnverifiedCalls") or status.get("Restricted")):
         yield "No problem was found.", "green"
     elif not status["Troubles"]:
         yield (
@@ -75,6 +93,8 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
             if status["Healthy"]
             else ("Some objects are not verified: lictor status -all", "yellow")
         )
+    if status.get("Restricted") and not status.get("Unverified"):
+        yield RESTRICTED, ""
     if calls := status.get("UnverifiedCalls"):
         yield (
             f"Not verified: the calls from {one_line(', '.join(calls))}. Envoy does not report calls to other "

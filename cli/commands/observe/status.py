@@ -5,17 +5,18 @@ from typing import TYPE_CHECKING, cast
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.outage import missing_leader
 from cli.commands.observe.overview import (
-    HIDDEN_SIDECARS,
-    NO_SIDECARS,
     mesh_status,
+    no_sidecars,
+    note_traffic_gaps,
     print_datacenter_note,
     print_datacenters,
     print_peerings,
     status_lines,
+    unreported_nodes,
 )
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
+from cli.terminal.output import Styled, as_text, called_as_consul, echo, one_line, print_json, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.clusters import describe_cluster
 lazy from cli.commands.observe.migration import progress_lines
@@ -123,11 +124,12 @@ def sidecars(args: Args) -> None:
     """
     api = Api.of(args)
     response = api.mesh.traffic().send()
-    rows = response.json()["Sidecars"]
+    traffic = response.json()
+    rows = traffic["Sidecars"]
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
-    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if response.is_filtered else NO_SIDECARS)
-    if response.is_filtered:
-        note(HIDDEN_SIDECARS)
+    is_partial = response.is_filtered or bool(unreported_nodes(traffic))
+    print_rows(args, rows, _SIDECAR_COLUMNS, empty=no_sidecars(is_partial=is_partial))
+    note_traffic_gaps(response)
 
 
 @commands.add("info", *READ_FLAGS, example="-json")

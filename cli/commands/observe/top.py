@@ -12,7 +12,7 @@ lazy from rich.text import Text
 from cli.api.client import API_FLAGS, Api
 from cli.commands.observe import breakdown
 from cli.commands.observe.breakdown import figure_cells, latency_cell, rate_cell
-from cli.commands.observe.overview import HIDDEN_SIDECARS, NO_SIDECARS
+from cli.commands.observe.overview import HIDDEN_SIDECARS, no_sidecars, unreported_nodes
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.screen import live_table, plain_text, show_live
@@ -97,7 +97,7 @@ def build_view(traffic: MeshTraffic, leader: str) -> View:
         leader,
         services,
         denied,
-        sorted((*traffic["Silent"], *traffic.get("Late", ()))),
+        unreported_nodes(traffic),
         egress,
         permissive_services(traffic),
         kubernetes_services=traffic.get("KubernetesServices", ()),
@@ -288,7 +288,7 @@ def _print(view: View) -> None:
     if view.services:
         print_table(COLUMNS, map(cells, view.services))
     else:
-        echo("No sidecar is visible." if view.is_filtered else NO_SIDECARS)
+        echo(no_sidecars(is_partial=view.is_filtered or bool(view.unreported)))
     if view.kubernetes_services:
         echo("")
         print_table(KUBERNETES_COLUMNS, map(figure_cells, view.kubernetes_services))

@@ -79,7 +79,7 @@ def identify_cluster(api: Api, members: Sequence[Member]) -> ClusterIdentity:
 
 def failing_checks(api: Api, node: str) -> dict[str, str]:
     """Return a node's critical checks by id, each with its output."""
-    rows = api.health.node_checks(node).fetch() or []
+    rows = api.health.node_checks(node).visible() or []
     return {row["CheckID"]: str(row["Output"]) for row in rows if row["Status"] == "critical"}
 
 
@@ -204,6 +204,8 @@ def upgrade(args: Args) -> int:
         return EXIT_STOPPED
     progress.finish()
     echo(f"Done: {len(plan)} nodes")
+    if api.has_hidden_results:
+        note("Warning: ACLs hide some nodes or checks. Hidden nodes were not upgraded, and hidden checks may fail")
     if warning := mixed_versions(api.agent.members().rows()):
         note(f"Warning: {warning}")
     return 0
@@ -295,4 +297,5 @@ def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: fl
         ) from None
     version = next((member.version for member in list_members(api)[0] if member.name == target.name), target.version)
     change = f"still {version}" if version == target.version else f"{target.version} -> {version}"
-    echo(f"{target.name}: healthy after {time.monotonic() - started:.0f} s, version {change}")
+    extent = ", as far as the token may read" if api.has_hidden_results else ""
+    echo(f"{target.name}: healthy after {time.monotonic() - started:.0f} s, version {change}{extent}")

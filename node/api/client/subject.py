@@ -99,6 +99,12 @@ class Read[T]:
         self._sender.report_filtered(response, is_empty=not rows)
         return rows
 
+    def visible(self) -> T:
+        """Like `rows`, for a command that goes on even if ACLs hide all of them."""
+        response = self.send()
+        self._sender.report_filtered(response, is_empty=False)
+        return response.json()
+
     def download(self, file: IO[bytes], *, accepted: tuple[int, ...] = ()) -> Response[T]:
         """Write a result of any size to a file, and return the response without it."""
         return self._sender.get(self.path, self.params, accepted=accepted, into=file)

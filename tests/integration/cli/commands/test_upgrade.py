@@ -11,9 +11,10 @@ from cli.commands.upgrade import command as upgrade
 from cli.commands.upgrade.changes import NOTES
 from cli.commands.upgrade.command import Member, upgrade_order
 from cli.main import main
+from node.api.client.response import FILTERED_HEADER
 from node.version import LICTOR_VERSION, PREVIOUS_RELEASE
 from raftstate.model.rows.new_defaults import ALL_NAMES
-from tests.support.api.fake_agent import FakeAgent, agent
+from tests.support.api.fake_agent import FakeAgent, Reply, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
 
@@ -97,6 +98,19 @@ def test_no_server_restarts_just_after_another_has_lost_power(
     assert run(fake, "--", "touch done") == 1
     assert "would lose the quorum without server-3" in capsys.readouterr().err
     assert not Path("done").exists()
+
+
+def test_an_upgrade_says_that_acls_hide_checks(
+    fake: FakeAgent, cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def reply(number: int, path: str) -> Reply:
+        return *cluster.answer(number, path), {FILTERED_HEADER: str(path.startswith("/v1/health/node/"))}
+
+    fake.script = reply
+    assert run(fake, "--", "true") == 0
+    printed = capsys.readouterr()
+    assert printed.out.count("as far as the token may read") == len(NODES)
+    assert (printed.err.count("some of the results"), printed.err.count("hidden checks may fail")) == (1, 1)
 
 
 def test_each_node_gets_the_command_and_a_dry_run_only_shows_it(

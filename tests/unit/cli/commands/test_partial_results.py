@@ -1,0 +1,162 @@
+"""A command says "all is well", "none" or "done" only of what it could see."""
+
+import asyncio
+import json
+
+import pytest
+
+from cli.api.client import Api
+from cli.commands.check import cluster
+from cli.commands.check.command import _query
+from cli.commands.check.finding import FAILED, OK, SKIPPED
+from cli.main import main
+from node.api.client.response import FILTERED_HEADER
+from node.backend.protocol.ca_rpcs import GetExternalCa
+from node.backend.protocol.consensus_rpcs import GetConsensus
+from node.backend.protocol.external_rpcs import ListExternal
+from node.backend.protocol.operator_rpcs import GetAutopilotHealth
+from node.errors import Busy, Refused, Unsupported
+from node.observability.traffic import view
+from raftstate.clock import utc_now
+from raftstate.model.proxy.draining import OPEN_CALLS_PATH
+from tests.support.api.acl import ROOT, guarded, token_with
+from tests.support.api.fake_agent import agent
+
+CATALOG = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } mesh = "read"'
+ONLY_WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
+HIDDEN = "not allowed to read some of the results"
+SIDECAR = {"Service": "web", "Instance": "web-1", "Node": "a", "Ready": True, "Trouble": "", "CertificateExpires": ""}
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(view, "FRESH_S", 0.0)
+    monkeypatch.setattr(view, "FAILURE_DELAY_S", 0.0)
+    async with guarded(tmp_path) as node:
+        yield node
+
+
+@pytest.fixture
+def lictor(node, capsys):
+    """Run a command with a token that has these rules, or else all permissions. Return its exit code and output."""
+
+    async def run(command, rules=""):
+        token = await token_with(node.backend, rules) if rules else ROOT
+        code = await asyncio.to_thread(main, [*command.split(), "-http-addr", node.url, "-token", token])
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+async def register(node, service, **fields):
+    row = {"Node": "other", "Address": "10.0.0.2", "Service": {"Service": service, "Port": 9, **fields}}
+    await node.put("/v1/catalog/register", row, headers={"X-Consul-Token": ROOT})
+
+
+@pytest.mark.parametrize("rpc", [GetConsensus, GetAutopilotHealth, GetExternalCa, ListExternal])
+@pytest.mark.parametrize(("error", "code"), [(Busy, 1), (Unsupported, 0), (Refused, 0)])
+async def test_status_is_not_verified_if_a_report_of_the_servers_fails(node, lictor, monkeypatch, rpc, error, code):
+    operator = node.backend.operator
+
+    async def failing(name, params=None):
+        if name == rpc.spec.name:
+            raise error("not now")
+        return await operator(name, params)
+
+    monkeypatch.setattr(node.backend, "operator", failing)
+    exit_code, text = await lictor("status -check")
+    assert (exit_code, "All is well" in text, "cannot be read: not now" in text) == (code, not code, bool(code))
+
+
+async def test_status_says_what_a_token_without_operator_read_cannot_check(lictor):
+    code, text = await lictor("status -check", CATALOG)
+    assert (code, "All is well" in text) == (0, False)
+    assert "No problem was found.\nNot everything was checked" in text
+    assert (await lictor("status"))[1].endswith("All is well.\n")
+
+
+async def test_hidden_services_of_a_node_are_not_called_missing(node, lictor):
+    await register(node, "db")
+    code, text = await lictor("catalog services -node other", ONLY_WEB)
+    assert (code, HIDDEN in text, "No services match" in text) == (0, True, False)
+    assert "No services match" in (await lictor("catalog services -node absent"))[1]
+
+
+async def test_health_says_that_a_sidecar_is_hidden(node, lictor):
+    await register(node, "web")
+    await register(node, "web-proxy", Kind="connect-proxy", Proxy={"DestinationServiceName": "web"})
+    code, text = await lictor("health web", ONLY_WEB)
+    assert (code, "passing" in text, HIDDEN in text) == (0, True, True)
+    assert "Note" not in (await lictor("health web"))[1]
+
+
+async def test_a_service_has_no_problems_only_if_none_can_be_hidden(node, lictor):
+    await register(node, "web")
+    code, text = await lictor("services show web", ONLY_WEB)
+    assert (code, "problems may be missing" in text) == (0, True)
+    assert "may" not in (await lictor("services show web"))[1]
+
+
+async def test_the_cluster_may_not_match_the_files_if_prune_cannot_see_a_key(node, lictor, tmp_path):
+    file = tmp_path / "keys.json"
+    file.write_text(json.dumps({"KV": {"app/a": "1"}}))
+    assert (await lictor(f"apply {file}"))[0] == 0
+    await node.put("/v1/kv/app/b", 2, headers={"X-Consul-Token": ROOT})
+    rules = 'key_prefix "app/" { policy = "write" } key "app/b" { policy = "deny" }'
+    code, text = await lictor(f"apply -prune {file}", rules)
+    assert (code, HIDDEN in text, "the cluster matches" in text) == (0, True, False)
+    assert (await lictor(f"apply {file}", rules))[1] == "Nothing to do: the cluster matches the files.\n"
+
+
+@pytest.mark.parametrize("is_filtered", [False, True])
+@pytest.mark.parametrize(
+    ("command", "all_clear"),
+    [
+        ("drain -host", "Drained: this host\n"),
+        ("undrain -host", "Back in service: this host\n"),
+        ("maint -enable", "No request or TCP connection from the mesh remains open"),
+    ],
+)
+def test_a_host_has_no_open_calls_only_if_no_instance_is_hidden(capsys, command, all_clear, is_filtered):
+    idle = {"ID": "web-1", "Service": "web", "AcceptsCalls": False, "HasProxy": True, "CriticalChecks": []}
+
+    def reply(number, path):
+        body = [idle | {"Calls": None}] if path.startswith(OPEN_CALLS_PATH) else {"web-1": {}}
+        return 200, json.dumps(body).encode(), {FILTERED_HEADER: str(is_filtered)}
+
+    with agent(reply) as fake:
+        assert main([*command.split(), "-http-addr", fake.address]) == 0
+    assert (all_clear in "".join(capsys.readouterr())) != is_filtered
+
+
+@pytest.mark.parametrize("field", ["Silent", "Late"])
+def test_the_sidecars_of_an_agent_without_a_report_are_unknown(capsys, field):
+    traffic = {"Sidecars": [], "Silent": []} | {field: ["b"]}
+    with agent(lambda number, path: (200, json.dumps(traffic).encode())) as fake:
+        assert main(["sidecars", "-http-addr", fake.address]) == 0
+    assert capsys.readouterr().err == "No sidecar is visible.\nNo report from the agents of: b\n"
+    (finding,) = cluster.sidecars(traffic | {"Sidecars": [SIDECAR]}, utc_now())
+    assert (finding.status, finding.text) == (SKIPPED, "unknown: no report from the agents of b")
+
+
+@pytest.mark.parametrize(
+    ("reply", "status"),
+    [
+        ((200, b"[]"), OK),
+        ((200, b"[]", {FILTERED_HEADER: "true"}), SKIPPED),
+        ((403, b"Permission denied"), SKIPPED),
+        ((404, b"unknown route"), SKIPPED),
+        ((500, b"internal error"), FAILED),
+    ],
+)
+def test_a_check_passes_only_with_a_complete_response(reply, status):
+    with agent(lambda number, path: reply) as fake:
+        (finding,) = _query("nodes", Api(fake.address).health.checks("warning"), cluster.warnings)
+    assert finding.status == status
+
+
+@pytest.mark.parametrize(
+    ("diagnosis", "status"), [({}, OK), ({"Unverified": "ACLs"}, SKIPPED), ({"Error": "timed out"}, FAILED)]
+)
+def test_the_check_of_processes_needs_a_complete_diagnosis(diagnosis, status):
+    assert [finding.status for finding in cluster.processes(diagnosis)] == [status]
