@@ -1,5 +1,6 @@
 """The web UI reports what the server has done, and a confirmation acts on exactly what it has named."""
 
+import json
 import re
 from pathlib import Path
 
@@ -225,3 +226,12 @@ async def test_an_instance_in_maintenance_is_not_failing(empty: Node, page: Page
     await page.goto("/ui/services")
     await expect(page.get_by_role("row", name=re.compile("^api"))).to_contain_text("1 of 2 in maintenance")
     await expect(page.get_by_role("button", name="Failing")).to_have_text("Failing 0")
+
+
+async def test_an_entry_with_a_rule_for_an_instance_checks_that_it_can_match(empty: Node, page: Page) -> None:
+    sources = [{"name": "web:web-1", "action": "deny"}, {"name": "job:job-1", "action": "allow"}]
+    await page.goto("/ui/configuration?new")
+    await control(page, "Entry").fill(json.dumps({"Kind": "service-intentions", "Name": "db", "sources": sources}))
+    async with page.expect_request("**/v1/connect/enforcement?*") as asked:
+        await click(page, "Create")
+    assert re.findall("instance=([^&]*)", (await asked.value).url) == ["web%3Aweb-1"]

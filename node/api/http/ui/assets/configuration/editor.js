@@ -7,7 +7,7 @@ import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
-import { confirmEnforcement, scopeOfKind } from "../intentions/enforcement.js";
+import { confirmEnforcement, scopeOfEntry } from "../intentions/enforcement.js";
 import { toast } from "../parts/toast.js";
 import { RENAMED, entryField, parsedEntry, toJson } from "./entry.js";
 import { FORMS } from "./forms/index.js";
@@ -19,7 +19,7 @@ const LIST = "/ui/configuration";
 
 const labelOf = (kind) => KINDS[kind]?.label ?? kind;
 
-const confirmEntry = (kind, name) => confirmEnforcement(`${labelOf(kind)} ${name}`, scopeOfKind(kind, name));
+const confirmEntry = (entry) => confirmEnforcement(`${labelOf(entry.Kind)} ${entry.Name}`, scopeOfEntry(entry));
 
 const about = (kind) => [
   h("h2", {}, labelOf(kind)),
@@ -54,7 +54,7 @@ export async function edit(page, kind, name) {
     const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
     if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return false;
     if (!(await send("PUT", `/v1/config?cas=${index}&refuse-stars`, entry))) throw new Error("Someone else has changed this entry. See above.");
-    confirmEntry(kind, name);
+    confirmEntry({ ...entry, Kind: kind, Name: name });
     return true;
   }
 
@@ -77,7 +77,7 @@ export async function edit(page, kind, name) {
     scope: () => scopeNote(isGlobalKind(kind)),
     write: (row) => send("DELETE", path`/v1/config/${kind}/${name}?cas=${row.ModifyIndex}`),
     then() {
-      confirmEntry(kind, name);
+      confirmEntry({ Kind: kind, Name: name });
       page.go(LIST);
     },
   });
@@ -164,7 +164,7 @@ export async function create(page, query) {
     }
     if (!(await send("PUT", "/v1/config?cas=0&refuse-stars", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
-    confirmEntry(entry.Kind, entry.Name);
+    confirmEntry(entry);
     page.go(entryLink(entry.Kind, entry.Name), { replace: true });
   }
 

@@ -8,11 +8,11 @@ import { ANY } from "./rows.js";
 const WAIT = "5s";
 const HOSTS_MAX = 5;
 const ofService = (name) => [["subject", "intentions"], ["service", name]];
+const instancesAmong = (...sides) => sides.filter((side) => side.includes(":") && !side.startsWith("peer:")).map((side) => ["instance", side]);
 
 /** Return whose proxies apply an intention, as parameters of /v1/connect/enforcement. Each side may be `SERVICE:INSTANCE`. */
 export function scopeOfIntention(source, destination) {
-  const instances = [source, destination].filter((side) => side.includes(":") && !side.startsWith("peer:"));
-  return [...ofService(destination), ...instances.map((side) => ["instance", side])];
+  return [...ofService(destination), ...instancesAmong(source, destination)];
 }
 
 /** Return the same for an object of a kind; nothing if that kind does not decide about access. See raftstate/model/values/enforcers.py. */
@@ -20,6 +20,15 @@ export function scopeOfKind(kind, name = ANY) {
   if (kind === "intention") return ofService(name);
   const scopes = { gateways: [["subject", "gateways"]], "named-service": ofService(name), "all-services": ofService(ANY) };
   return (KINDS[kind]?.enforcers ?? []).flatMap((proxies) => scopes[proxies]);
+}
+
+/** Return the same for an entry that was just written, with the instances that its intentions restrict. */
+export function scopeOfEntry(entry) {
+  const field = (object, name) => Object.entries(object).find(([key]) => key.toLowerCase() === name)?.[1];
+  const sources = entry.Kind === "service-intentions" ? [field(entry, "sources") ?? []].flat() : [];
+  const restricted = sources.filter((source) => !field(source, "peer") && (field(source, "action") !== "allow" || field(source, "ports")));
+  const instances = restricted.flatMap((source) => instancesAmong(field(source, "name") ?? "", entry.Name));
+  return [...scopeOfKind(entry.Kind, entry.Name), ...instances];
 }
 
 /** Wait for the proxies in `scope` after a write, and show the result, also on another view. `what`: the change. */
