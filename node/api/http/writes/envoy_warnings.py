@@ -121,7 +121,8 @@ def _features(intentions: Iterable[Intention]) -> set[str]:
     features = set()
     for intention in intentions:
         matches = [permission.http for permission in intention.permissions if permission.http is not None]
-        if intention.jwt or any(permission.jwt for permission in intention.permissions):
+        requirements = [intention.jwt, *(permission.jwt for permission in intention.permissions)]
+        if any(requirement and requirement.providers for requirement in requirements):
             features.add("JWTs")
         if any(match.header for match in matches):
             features.add("headers")
