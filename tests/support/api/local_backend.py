@@ -12,6 +12,7 @@ from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol.ca_rpcs import GetCaSchedules
 from node.backend.protocol.call_rpcs import GetCallEvidence
 from node.backend.protocol.declarations import RPCS, OperatorRpc, decode_rpc
+from node.backend.protocol.enforcement_rpcs import Enforcement, GetEnforcement, Origin
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.load_rpcs import GetLoad, Load
 from node.backend.protocol.operator_rpcs import GetReviewerExpiries
@@ -93,6 +94,7 @@ class LocalBackend:
             ListExternal: self.external.list_nodes,
             GetReviewerExpiries: self.logins.reviewer_expiries,
             GetCaSchedules: lambda _: asyncio.sleep(0, []),
+            GetEnforcement: lambda _: asyncio.sleep(0, Enforcement(0, Origin("dc1"))),  # no proxy is ever behind
             GetLoad: lambda _: asyncio.sleep(0, self.load),
             canary_rpcs.StartCanary: self.canaries.start,
             canary_rpcs.ChangeCanary: self.canaries.change,
