@@ -96,9 +96,13 @@ class Stage:
 
     async def until(self, holds: Callable[[list[dict[str, Any]]], bool]) -> None:
         """Wait until this holds for what is wrong."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not holds(await self.troubles()):  # noqa: ASYNC110 - others report it
-                await asyncio.sleep(0.2)
+        found: list[dict[str, Any]] = []
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                while not holds(found := await self.troubles()):  # noqa: ASYNC110 - others report it
+                    await asyncio.sleep(0.2)
+        except TimeoutError:
+            raise AssertionError(f"the last problems were: {[item['Text'] for item in found]}") from None
 
     async def recovers(self) -> None:
         """Wait until all is well."""
