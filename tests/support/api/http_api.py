@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from node.agent.agent import LocalAgent
+from node.agent.servers.backend import RpcBackend
 from node.api.http.app import create_app, create_runner
 from node.api.http.requests.context import HttpOptions
 from node.api.http.server.front.guards import FrontOptions
@@ -179,6 +180,8 @@ async def serving(
         backend = SigningBackend(TestCa())
         await backend.use_root()
     agent = LocalAgent(backend, options(directory, **changes), access, membership=None)
+    if isinstance(backend, RpcBackend):  # as in a node's process
+        backend.on_new_connection = agent.applied_reports.on_new_connection
     await agent.start()
     runner = create_runner(create_app(agent, http_options), front_options)
     await runner.setup()
