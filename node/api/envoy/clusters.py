@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from node.api.envoy import http1, plan, rbac, types, withdrawn_endpoints
+from node.api.envoy import handshake, http1, plan, rbac, types, withdrawn_endpoints
 from node.api.envoy.app_source import app_source
 from node.api.envoy.hostnames import other_addresses
 from node.api.envoy.mesh_gateways import (
@@ -331,21 +331,10 @@ def outbound_secrets(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
 
 
 def inbound_secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, EnvoyConfig]:
-    """Return the trust bundle of ``snapshot.cluster``, and the same bundle restricted to allowed callers.
-
-    TCP callers without an intention are rejected during the handshake. Envoy evaluates RBAC only on the caller's
-    first byte, and with a server-first protocol the app would already have sent data.
-    """
-    sidecar = snapshot.self
+    """Return the trust bundle of ``snapshot.cluster``, and the same bundle restricted to allowed callers."""
     bundle = _bundle(snapshot)
-    prefix = f"spiffe://{sidecar.trust_domain}/"
-    if any(row.trust_domain == sidecar.trust_domain for row in snapshot.linked_trust):
-        prefix = rbac.spiffe_uri("", snapshot)  # datacenters that share a trust domain may also share a root
-    names: list[EnvoyConfig] = [{"prefix": prefix}]
+    names = handshake.admitted_names(snapshot, access, http=http)
     inbound = snapshot.scoped(types.INBOUND_TRUST_SECRET)
-    if not http and access.sources is not None:
-        # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
-        names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
     return {
         **_trust_secret(snapshot),
         inbound: {
@@ -382,14 +371,9 @@ def secret(name: str) -> EnvoyConfig:
     return {"name": name, "sds_config": types.ADS}
 
 
-def _unmatchable_name(snapshot: Snapshot) -> str:
-    """Return a name that no certificate has."""
-    return f"spiffe://{snapshot.self.trust_domain}/nobody"
-
-
 def peer_validation(service: str, snapshot: Snapshot) -> EnvoyConfig:
     """Return the validation context that requires a peer's certificate to be for this service."""
-    uri = rbac.spiffe_uri(service, snapshot) if service else _unmatchable_name(snapshot)
+    uri = rbac.spiffe_uri(service, snapshot) if service else handshake.unmatchable_name(snapshot)
     return {
         "combined_validation_context": {
             "default_validation_context": {"match_typed_subject_alt_names": _uri_sans([{"exact": uri}])},

@@ -40,6 +40,7 @@ import envoy.extensions.filters.network.rbac.v3.rbac_pb2 as network_rbac_pb2
 import envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2
 import envoy.extensions.matching.common_inputs.network.v3.network_inputs_pb2
 import envoy.extensions.retry.host.previous_hosts.v3.previous_hosts_pb2
+import envoy.extensions.string_matcher.lua.v3.lua_pb2
 import envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2
 import envoy.extensions.transport_sockets.tls.v3.secret_pb2 as secret_pb2
 import envoy.extensions.transport_sockets.tls.v3.tls_pb2

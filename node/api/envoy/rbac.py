@@ -59,9 +59,7 @@ class Access(msgspec.Struct, frozen=True):
     """Whether a policy depends on requests."""
     headers: bool
     """Whether a policy depends on headers."""
-    sources: tuple[str, ...] | None
-    """SPIFFE IDs that some policy may admit; None if that is the whole trust domain."""
-    decisions: tuple[Decision, ...] = ()
+    decisions: tuple[Decision, ...]
 
 
 def decisions(snapshot: Snapshot) -> list[Decision]:
@@ -150,21 +148,11 @@ def _shared_by_spellings(decided: list[Decision], restricted: set[Source]) -> se
 
 def access(snapshot: Snapshot) -> Access:
     """Compile the intentions of this instance."""
-    sources: set[str] | None = set()
-    http = False
-    headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
-    all_decisions = decisions(snapshot)
-    for item in all_decisions:
-        http = http or item.per_request
-        headers = headers or bool(item.grant.headers)
-        if not item.grant.rules:
-            continue
-        if item.source == ANY_CALLER:
-            sources = None
-        elif sources is not None and not is_revoked(item.source[0], "", snapshot.revocations):
-            sources.add(spiffe_uri(item.source[0], snapshot))
-    policies = policies_for("", all_decisions, snapshot)
-    return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(all_decisions))
+    decided = decisions(snapshot)
+    http = any(item.per_request for item in decided)
+    forwards_claims = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
+    headers = forwards_claims or any(item.grant.headers for item in decided)
+    return Access(policies_for("", decided, snapshot), http, headers, tuple(decided))
 
 
 def matched_headers(snapshot: Snapshot) -> set[str]:

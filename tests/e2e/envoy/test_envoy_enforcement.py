@@ -138,3 +138,29 @@ async def test_a_second_envoy_with_previous_rules_is_not_enforced(tmp_path: Path
         assert (code, "a second Envoy for this sidecar" in output) == (7, True), output
         first.kill()
         await proxies.mesh.enforced("intentions", "confirm", "db")
+
+
+async def test_a_service_that_is_excepted_from_a_wildcard_hears_nothing(tmp_path: Path) -> None:
+    """The app speaks first, and Envoy evaluates RBAC only on the caller's first byte."""
+    async with pair(tmp_path) as proxies:
+        mesh = proxies.mesh
+        await mesh.silent("intentions", "create", "*", "db")
+        proxies.connect_envoy("--concurrency", "1")
+        await proxies.open_call()
+
+        async def heard() -> set[bytes]:
+            return {await asyncio.to_thread(call, proxies.upstream) for _ in range(5)}
+
+        await mesh.enforced(*DENY)
+        assert await heard() == {b""}
+        await mesh.enforced("intentions", "create", "-deny", "website", "db")
+        await mesh.lictor("intentions", "delete", "web", "db")
+        await eventually(heard, equals={b"one hello\n"})
+
+        await mesh.enforced("identity", "revoke", "-service", "web", on="2 proxies")
+        assert await heard() == {b""}
+        await mesh.lictor("identity", "restore", "-service", "web")
+        await eventually(heard, equals={b"one hello\n"})
+
+        await mesh.enforced("intentions", "create", "-deny", "WEB", "db")
+        assert await heard() == {b""}

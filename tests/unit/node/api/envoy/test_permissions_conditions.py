@@ -12,7 +12,6 @@ from node.api.envoy.stored_text import undecidable
 from proxy.authz import Request, compile_policy
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.normalization import RequestNormalization
-from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import AUDIT, HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtForwarding, SidecarJwtProvider
 from raftstate.model.values.identity import Identity
@@ -107,19 +106,17 @@ def test_paths_are_normalized_only_for_the_callers_whose_permissions_match_on_th
     )
 
 
-def test_the_listener_learns_whom_to_expect_and_what_to_inspect() -> None:
+def test_the_listener_learns_what_to_inspect() -> None:
     def summary(row: Intention, **sections: Any) -> tuple:
         access = rbac.access(make_snapshot(Intention("api", "backend", action="deny"), row, **sections))
-        return access.http, access.headers, access.sources
+        return access.http, access.headers
 
-    web = (rbac.spiffe_uri("web", make_snapshot()),)
     plain = Intention("web", "backend", action="allow")
     forwarding = SidecarJwtProvider("okta", forwarding=JwtForwarding("x-claims"))
-    assert summary(plain) == (False, False, web)
-    assert summary(plain, revocations=(Revocation("service", "web"),)) == (False, False, ())
-    assert summary(plain, jwt_providers=(forwarding,), default_allow=True) == (False, True, None)
-    assert summary(replace(plain, action="", permissions=BY_PATH)) == (True, False, web)
-    assert summary(replace(plain, action="", permissions=BY_HEADER)) == (True, True, web)
+    assert summary(plain) == (False, False)
+    assert summary(plain, jwt_providers=(forwarding,), default_allow=True) == (False, True)
+    assert summary(replace(plain, action="", permissions=BY_PATH)) == (True, False)
+    assert summary(replace(plain, action="", permissions=BY_HEADER)) == (True, True)
 
 
 def test_audit_mode_counts_permissions_on_a_tcp_port_as_a_denial() -> None:

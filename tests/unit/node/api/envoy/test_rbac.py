@@ -8,7 +8,7 @@ import re2
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.api.envoy import rbac, types
+from node.api.envoy import handshake, lua, rbac, types
 from node.api.envoy.grants import grant_of
 from node.api.envoy.resources import resources
 from proxy.authz import compile_policy
@@ -101,8 +101,32 @@ def test_admits_the_same_connections(intentions: list[Intention], default_allow:
     for source in SOURCES:
         decided = policy.decide(source, "backend", "backend-1").allowed
         assert admits(access.policies, source) is decided, source
-        if decided and access.sources is not None:
-            assert any(uri.endswith("/" + source.service) for uri in access.sources)
+
+
+def completes_handshake(names: list[dict[str, Any]], uri: str) -> bool:
+    """Evaluate SAN matchers. Of the Lua matcher only the tables are read; an end-to-end test runs its code."""
+
+    def matches(name: dict[str, Any]) -> bool:
+        if "custom" not in name:
+            return uri == name["exact"] if "exact" in name else uri.startswith(name["prefix"])
+        denied, revoked = re2.findall(r"\{.*?\}", name["custom"]["typed_config"]["source_code"]["inline_string"])
+        return lua.string(uri.lower()) not in denied and lua.string(uri) not in revoked
+
+    return any(map(matches, names))
+
+
+@settings(deadline=None, max_examples=60)
+@given(intention_lists(l7=False), st.booleans(), st.sampled_from(["web", "api", "unrelated"]))
+def test_the_handshake_rejects_exactly_the_services_without_an_allowed_instance(
+    intentions: list[Intention], default_allow: bool, revoked: str
+) -> None:
+    policy = compile_policy(intentions, default_allow)
+    snapshot = make_snapshot(*intentions, default_allow=default_allow, revocations=(Revocation("service", revoked),))
+    names = handshake.admitted_names(snapshot, rbac.access(snapshot), http=False)
+    for service in ("web", "Web", "api", "other"):
+        callers = [Identity(service, instance) for instance in ("web-1", "web-2", "")]
+        is_allowed = service != revoked and any(policy.decide(one, "backend", "backend-1").allowed for one in callers)
+        assert completes_handshake(names, rbac.spiffe_uri(service, snapshot)) is is_allowed, service
 
 
 @settings(deadline=None, max_examples=60)
