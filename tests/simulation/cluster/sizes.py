@@ -33,6 +33,7 @@ BOUNDED = {
     "Actors._encoded": "CACHE_SIZE",
     "Archive._tails": "the number of streams",
     "Authorizer._names": "one entry for each kind of ACL resource",
+    "ChangeTimes._times": "TIMES_MAX",
     "Changes.rows": "TOMBSTONES_MAX",
     "Changes.tombstones": "TOMBSTONES_MAX",
     "Deadlines._due": "twice the TTL of a destroyed session",
