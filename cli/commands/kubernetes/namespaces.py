@@ -93,7 +93,10 @@ class Namespaces:
         }
         if not (migrated or choices.names):
             return current
-        intentions = msgspec.convert(self._api.intentions.all().rows(), list[Intention])
+        response = self._api.intentions.all().send()
+        if response.is_filtered:
+            raise CliError("ACLs hide some intentions, so new names could lose a denial: use a management token")
+        intentions = msgspec.convert(response.json(), list[Intention])
         for namespace in sorted(self._former) if migrated else ():
             objects = self._kubectl.run("get", _KINDS, f"--namespace={namespace}")["items"]
             current |= former_names(namespace, objects, intentions)

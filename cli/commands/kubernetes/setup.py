@@ -91,7 +91,7 @@ def connection_settings(endpoint: Json, cluster_ca: str, api_server: str) -> dic
 
 def _require_free_prefix(api: Api, cluster: str, *, is_new: bool) -> None:
     """The cluster's join token can take the name of any failed node that has its prefix."""
-    nodes = [row["Node"] for row in api.catalog.nodes().fetch()] if is_new else []
+    nodes = [row["Node"] for row in api.catalog.nodes().visible()] if is_new else []
     if taken := next((node for node in nodes if node.startswith(f"{cluster}-")), ""):
         raise CliError(
             f"this cluster's agents would be named {cluster}-NODE, which could replace {taken}: choose another name, "

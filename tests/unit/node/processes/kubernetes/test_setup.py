@@ -146,3 +146,21 @@ def test_no_account_has_the_identity_of_another_or_of_its_sidecars() -> None:
     assert len(names) == 2 * len(accounts)
     assert max(map(len, names)) <= 255
     assert [account_of(account.identity) for account in short] == short
+
+
+async def test_no_account_is_renamed_while_acls_hide_intentions(tmp_path, monkeypatch, capsys):
+    async with api_server(tmp_path) as config, guarded(tmp_path) as node:
+        mock_kubectl(monkeypatch, config)
+        assert await run_setup(node, "-namespaces=shop", "-pin=shop/web=web") == 0
+        for source, destination, action in (("*", "db", "allow"), ("web", "db", "deny"), ("*", "ui", "allow")):
+            path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
+            await put(node, path, {"Action": action})
+        rules = (
+            'acl = "write" operator = "write" agent_prefix "" { policy = "read" } service "ui" { policy = "read" }'
+        )
+        token = await token_with(node.backend, rules)
+        command = ["kubernetes", "setup", "-cluster=prod", "-namespaces=shop", f"-http-addr={node.url}"]
+        assert await asyncio.to_thread(main, [*command, f"-token={token}", "-unpin=shop/web"]) == 1
+        assert "ACLs hide some intentions" in capsys.readouterr().err
+        assert (await get(node, METHOD))["Config"]["Namespaces"] == {"shop": {"web": "web"}}
+        assert await asyncio.to_thread(main, [*command, f"-token={token}"]) == 0
