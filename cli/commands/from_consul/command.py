@@ -129,6 +129,8 @@ def run(args: Args) -> int:
         note(f"Note: {one_line(text)}")
     for text in external_check_warnings(result.source.rows):
         note(f"Warning: {one_line(text)}")
+    for item in result.unread if args.boolean("prune") else ():
+        note(f"Warning: -prune cannot see all objects in this cluster: {one_line(item)}")
     skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
         print_json(_json(result.changes, skipped, result.losses, applied=not args.boolean("dry-run")))
@@ -247,6 +249,8 @@ def _report(report: Report, skipped: Sequence[Skipped], *, dry_run: bool) -> Non
         echo("\nNothing was written.")
     elif any(item.failed for item in skipped):
         echo("\nThe import is incomplete: see the errors above.")
+    elif any(item.reason == HIDDEN_REASON for item in skipped):
+        echo(f"\n{'Imported' if changes else 'Nothing to do for'} the objects that could be read.")
     else:
         echo("\nImported." if changes else "\nNothing to do: everything is already imported.")
 

@@ -189,6 +189,7 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient) ->
     report = Importer(consul, lictor, prune=True, dry_run=True, read=read_settings).run()
     skipped = [*report.skipped, *read_unsupported(consul)]
     findings.blockers += [str(item) for item in skipped if item.kind not in _MIGRATED_KINDS]
+    findings.blockers += [f"in Lictor, {item}" for item in report.unread]
     for change in report.changes:
         subject = f"{change.row.kind} {change.row.name}"
         if change.sign == DELETE:
@@ -218,8 +219,11 @@ def _envoy_losses(consul: ApiClient, catalog: ConsulCatalog) -> Iterator[str]:
 
 def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog, taken_over: Iterable[str]) -> Iterator[str]:
     api = lictor.api
-    if api.kv.keys("").find() or api.sessions.all().fetch():
+    listings = (api.kv.keys("").send(accepted=(404,)), api.sessions.all().send())
+    if any(response.status == 200 and response.json() for response in listings):
         yield "Lictor has keys or sessions, which Consul's would replace: delete them, or use a new cluster"
+    elif any(response.is_filtered for response in listings):
+        yield "ACLs hide some of Lictor's keys or sessions: pass a management token with -token-file"
     if len(api.catalog.datacenters().fetch()) > 1 or api.peerings.all().fetch():
         yield f"Lictor is linked with other clusters: {_AT_ONCE}"
     taken = {name.lower() for name in (*catalog.names(Origin.AGENT), *catalog.names(Origin.EXTERNAL))}

@@ -46,6 +46,8 @@ class Report:
     skipped: list[Skipped]
     losses: list[Loss]
     """The permissions that the imported tokens and roles have only in the old cluster."""
+    unread: list[Skipped]
+    """What could not be read in the new cluster, and so cannot be pruned."""
 
 
 def require_lictor(new: ApiClient) -> None:
@@ -145,7 +147,8 @@ class Importer:
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
         losses = lost_permissions(source, destination, set(map(key_of, skipped)), self._datacenters)
-        return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped, losses)
+        unread = [item for item in dict.fromkeys(destination.skipped) if item.failed]
+        return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped, losses, unread)
 
     def step(self) -> tuple[list[Change], list[Problem]]:
         """Run one pass. Return its changes, and the problems that are new since the last one."""

@@ -142,13 +142,12 @@ class _Reader:
             if error.reason not in _UNSUPPORTED_REASONS:
                 self._content.add_unreadable(kind, name, f"not readable: {error}")
             return None
-        if response.status == 404 and kind == KEY:
-            return []  # an empty store returns 404
-        if response.status != 200:
+        has_no_keys = response.status == 404 and kind == KEY  # the store is empty, or ACLs hide all of it
+        if response.status != 200 and not has_no_keys:
             return None
         if response.is_filtered:
             self._content.add_unreadable(kind, "", HIDDEN_REASON)
-        return response.json() or []
+        return [] if has_no_keys else response.json() or []
 
     def add_rows(self, kind: str, read: Read[object], to_row: Callable[[Any], Row]) -> None:
         """Add the objects that an endpoint lists."""

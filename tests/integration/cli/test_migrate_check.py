@@ -99,6 +99,19 @@ def test_the_check_does_not_contact_identity_providers(lictor: Lictor) -> None:
     assert not any("jwks" in path for _, path, _ in recorded.requests)
 
 
+@pytest.mark.slow
+def test_the_check_does_not_take_hidden_data_of_lictor_for_none(lictor: Lictor) -> None:
+    api = lictor.api
+    policy = api.acl.policies.create({"Name": "narrow", "Rules": 'acl = "write" operator = "write" peering = "read"'})
+    token = api.acl.tokens.create({"Policies": [{"ID": policy["ID"]}]})["SecretID"]
+    api.kv.put("would-be-replaced", b"1")
+    api.put("/v1/config", {"Kind": "service-defaults", "Name": "only-here", "Protocol": "http"})
+    with recorded_consul("with-mesh") as recorded:
+        blockers = check_migration(Consul([ApiClient(recorded.address)]), Lictor(api.copy_with(token=token))).blockers
+    assert any(text.startswith("ACLs hide some of Lictor's keys") for text in blockers), blockers
+    assert any(text.startswith("in Lictor, service-defaults: ACLs hide") for text in blockers), blockers
+
+
 def test_servers_share_a_name_only_after_migrate_start(lictor: Lictor) -> None:
     with recorded_consul("with-mesh") as recorded:
         own = lictor.api.get("/v1/catalog/nodes").json()[0]

@@ -499,3 +499,24 @@ async def test_an_import_follows_an_intentions_entry(tmp_path: Path, capsys: pyt
             assert await imported() == [(meta, True)]
         await ask(old, "DELETE", f"{path}/db", ROOT)
         assert await imported() == []
+
+
+async def test_not_everything_is_imported_if_the_old_cluster_hides_keys_silently(tmp_path, capsys):
+    def reply(number, path):
+        if path.startswith("/v1/kv/lictor-import-probe"):
+            return 403, b"Permission denied"
+        return 404, b""
+
+    async with guarded(tmp_path) as new:
+        with agent(reply) as old:
+            code, text = await _import(capsys, old.address, new)
+    assert (code, text.splitlines()[-1]) == (0, "Nothing to do for the objects that could be read."), text
+
+
+async def test_prune_says_that_it_cannot_see_all_of_this_cluster(tmp_path, capsys):
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+        await ask(new, "PUT", "/v1/kv/hidden", ROOT, data="1")
+        token = await token_with(new.backend, 'acl = "write" operator = "write"')
+        words = ["import", "-prune", "-dry-run", "-from", old.url, "-from-token", ROOT, "-http-addr", new.url]
+        await asyncio.to_thread(main, [*words, "-token", token])
+    assert "-prune cannot see all objects in this cluster: key: ACLs hide" in capsys.readouterr().err
