@@ -11,6 +11,7 @@ When you add something that the last release cannot apply, declare its level whe
 
     class SetPeer(Command, frozen=True):                # a command, or a struct within one
         since_level: ClassVar[int] = 11
+        feature_name: ClassVar[str] = "a peer"          # for the error, if a user can cause the write
 
     class Node(Wire, frozen=True):                      # a field of a command, a row or an entry's schema
         field_levels: ClassVar[Mapping[str, int]] = {"peer": 11}
@@ -82,7 +83,7 @@ def level_required_by_value(value: Any) -> RequiredLevel:
 def _parts(value: Any) -> Iterator[RequiredLevel]:
     if isinstance(value, msgspec.Struct):
         if level := getattr(type(value), "since_level", 0):
-            yield RequiredLevel(level, type(value).__name__)
+            yield RequiredLevel(level, getattr(type(value), "feature_name", type(value).__name__))
         if (needed_level := getattr(value, "needed_level", None)) is not None:
             yield needed_level()
         for field, level in _fields(type(value)):

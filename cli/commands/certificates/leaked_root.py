@@ -25,14 +25,16 @@ _ROOTS = Scope(frozenset({"roots"}))
 
 
 def start_replacement(api: Api, *, is_forced: bool) -> CARoot:
-    """Say who will be affected, and then rotate. Return the new root."""
+    """Rotate, and say who is affected unless that is refused. Return the new root."""
     try:
-        _print_clients(api.ca.clients().fetch())
+        clients = api.ca.clients().fetch()
     except Rejected as error:
         if error.status not in (404, 405):
             raise
         raise CliError("nothing was changed, because this agent runs an older release: upgrade it first") from None
-    return api.ca.replace_leaked(is_forced=is_forced)
+    root = api.ca.replace_leaked(is_forced=is_forced)
+    _print_clients(clients)
+    return root
 
 
 def _print_clients(clients: RootClients) -> None:

@@ -259,6 +259,7 @@ async def test_it_waits_for_the_upgrade_and_an_ordinary_rotation_shows_its_end(t
         await mesh.dc1.start()
         code, output = await mesh.lictor(*LEAKED)
         assert (code, "lictor upgrade -finalize" in output, len(await root_ids(mesh.dc1))) == (1, True, 1), output
+        assert "a replacement of leaked roots cannot be stored yet" in output
 
         rotated = (await mesh.lictor("ca", "rotate"))[1]
         active, old = json.loads((await mesh.lictor("ca", "roots", "-json"))[1])["Roots"]
