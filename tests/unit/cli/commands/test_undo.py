@@ -158,3 +158,9 @@ async def test_the_endpoints_reject_what_they_cannot_mean(site):
         status, text = await site.request("GET", path)
         assert (status, error in text) == (400, True), (path, text)
     assert (await site.request("GET", f"?before={'9' * 18}&search={'x' * 500}"))[0] == 200
+
+
+async def test_an_undo_says_that_the_token_may_not_read_every_object(site, monkeypatch):
+    monkeypatch.setattr(undo_endpoint, "is_restricted", lambda request: True)
+    status, _, err = await site.lictor(f"undo {await site.write(a=b'1')}")
+    assert (status, "only the objects that the token may read" in err) == (0, True)
