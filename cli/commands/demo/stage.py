@@ -225,9 +225,11 @@ class DemoRunner:
                 note(f"could not stop {background.name}, pid {background.process.pid}: {error}")
         self.backgrounds.clear()
         if self.cluster_up:
-            self.lictor(
+            result = self.lictor(
                 "cluster", "down", "-remove", "-dir", str(self.directory / "cluster"), may_fail=True, quiet=True
             )
+            if result.returncode:
+                note(f"Warning: the demo's nodes may still be running: {result.stderr.strip()}")
             self.cluster_up = False
 
 

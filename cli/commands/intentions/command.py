@@ -227,7 +227,10 @@ def _warn_of_revocations(api: Api, references: Iterable[str], unnamed: Iterable[
     """A revocation denies calls whatever the intentions say. The token may not be allowed to read those."""
     names = {name for reference in references for name in reference.split(":")}
     names -= {reference.partition(":")[2] for reference in unnamed}
-    for row in api.ca.revocations().find(absent=(400, 403, 404, 500, 501)) or ():
+    response = api.ca.revocations().send(accepted=(400, 403, 404, 500, 501))
+    if response.status == 500:
+        note(f"Warning: cannot tell whether an identity is revoked: {one_line(response.text)}")
+    for row in response.json() if response.status == 200 else ():
         if (name := row.get("ServiceID") or row["Value"]) in names:
             note(f"Warning: the identity of {name} is revoked, which denies its calls. See: lictor identity list")
 

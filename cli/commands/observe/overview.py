@@ -83,9 +83,10 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     else:  # every cluster has a server, so the catalog could not be read
         yield "The numbers of servers, client agents, services and sidecars are unknown.", ""
     yield from problem_lines(status["Troubles"])
+    is_partial = any(map(status.get, ("UnverifiedCalls", "Restricted", "UnprobedNodes")))
     if status.get("Unverified"):
         yield f"The mesh is not verified: {status['Unverified']}.", "yellow"
-    elif not status["Troubles"] and status["Healthy"] and (status.get("UnverifiedCalls") or status.get("Restricted")):
+    elif not status["Troubles"] and status["Healthy"] and is_partial:
         yield "No problem was found.", "green"
     elif not status["Troubles"]:
         yield (
@@ -95,6 +96,8 @@ def status_lines(status: Status) -> Iterator[tuple[str, str]]:
         )
     if status.get("Restricted") and not status.get("Unverified"):
         yield RESTRICTED, ""
+    if nodes := status.get("UnprobedNodes"):
+        yield f"There was no time to probe the applications and ports on: {one_line(name_list(nodes))}", ""
     if calls := status.get("UnverifiedCalls"):
         yield (
             f"Not verified: the calls from {one_line(', '.join(calls))}. Envoy does not report calls to other "

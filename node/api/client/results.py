@@ -1277,6 +1277,7 @@ class MeshStatus(TypedDict):
     Services: int
     Sidecars: int
     Troubles: list[Problem]
+    UnprobedNodes: NotRequired[list[str]]
     Unverified: NotRequired[str]
     UnverifiedCalls: NotRequired[list[str]]
     Upgrade: NotRequired[PendingUpgrade]

@@ -142,6 +142,8 @@ class Evidence:
     """The failed nodes that last ran a release which the servers reject."""
     unresponsive_nodes: frozenset[str] = frozenset()
     """The nodes whose agents have left a probe unanswered. Their failure may not have been detected yet."""
+    unprobed_nodes: frozenset[str] = frozenset()
+    """The other nodes whose probes did not finish in time, as in a large mesh."""
     awaited_agents: Sequence[str] = ()
     """The nodes that still pass, although they have not reported to the rebuilt cluster."""
     services: frozenset[str] = frozenset()

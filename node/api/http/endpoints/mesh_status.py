@@ -109,6 +109,8 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         body["Migration"] = evidence.migration
     if evidence.probed_servers:
         body["ProbedServers"] = evidence.probed_servers
+    if evidence.unprobed_nodes:
+        body["UnprobedNodes"] = sorted(evidence.unprobed_nodes)
     if evidence.upgrade is not None:
         body["Upgrade"] = evidence.upgrade
     return json_response(body, headers=headers)

@@ -172,6 +172,8 @@ class MeshStatus(TypedDict):
     """Only without a leader: how each server responds to this agent."""
     CertificateRenewal: NotRequired[Renewal]
     """Blank while this agent has a leader."""
+    UnprobedNodes: NotRequired[list[str]]
+    """Only with ``?fresh``: the nodes whose probes did not finish in time."""
     UnverifiedCalls: list[str]
     Restricted: bool
     """Whether some checks were skipped because the token may not read their data."""

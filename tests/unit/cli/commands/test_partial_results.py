@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import subprocess
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +11,12 @@ from cli.api.client import Api
 from cli.commands.check import cluster
 from cli.commands.check.command import _query
 from cli.commands.check.finding import FAILED, OK, SKIPPED
+from cli.commands.demo.stage import DemoRunner
+from cli.commands.local import chaos
+from cli.commands.migrate.host import HostMove
+from cli.commands.migrate.programs import Side
+from cli.commands.observe.overview import status_lines
+from cli.local.cluster.processes import RUNNING
 from cli.main import main
 from node.api.client.response import FILTERED_HEADER
 from node.backend.protocol.ca_rpcs import GetExternalCa
@@ -160,3 +168,72 @@ def test_a_check_passes_only_with_a_complete_response(reply, status):
 )
 def test_the_check_of_processes_needs_a_complete_diagnosis(diagnosis, status):
     assert [finding.status for finding in cluster.processes(diagnosis)] == [status]
+
+
+def test_all_is_not_known_to_be_well_if_agents_were_not_probed():
+    status = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars"), 1) | {"Troubles": [], "Healthy": True}
+    _, verdict, unprobed = (text for text, _ in status_lines(status | {"UnprobedNodes": ["a", "b"]}))
+    assert (verdict, unprobed.endswith("a, b")) == ("No problem was found.", True)
+
+
+@pytest.mark.parametrize("status", [404, 500])
+@pytest.mark.parametrize(
+    ("command", "path", "body", "subject"),
+    [
+        ("intentions check a b", "/v1/connect/revocations", {"Allowed": True, "Verdict": "allowed"}, "revoked"),
+        ("operator raft list-peers", "/v1/mesh/nodes", {"Servers": []}, "alive"),
+    ],
+)
+def test_a_warning_is_not_omitted_silently_if_its_request_fails(capsys, command, path, body, subject, status):
+    def reply(number, requested):
+        return (status, b"no") if requested.startswith(path) else (200, json.dumps(body).encode())
+
+    with agent(reply) as fake:
+        assert main([*command.split(), "-http-addr", fake.address]) == 0
+    assert (f"{subject}: no" in capsys.readouterr().err) == (status == 500)
+
+
+def test_a_refused_replacement_of_the_root_announces_no_cut_connections(capsys):
+    def reply(number, path):
+        body = {"Roots": [], "Envoys": ["api"], "Native": [], "Gateways": [], "AutoEncrypt": False}
+        return (409, b"not finalized") if "replace-leaked" in path else (200, json.dumps(body).encode())
+
+    with agent(reply) as fake:
+        assert main(["ca", "rotate", "-leaked", "-http-addr", fake.address]) == 1
+    out, err = capsys.readouterr()
+    assert (out, "not finalized" in err) == ("", True)
+
+
+@pytest.mark.parametrize("is_filtered", [False, True])
+def test_a_move_says_that_hidden_services_are_not_verified(capsys, tmp_path, monkeypatch, is_filtered):
+    def reply(number, path):
+        if path.startswith("/v1/agent/self"):
+            return 200, json.dumps({"Config": {"NodeName": "a", "Server": False}}).encode()
+        return 200, b"{}", {FILTERED_HEADER: str(is_filtered and path.startswith("/v1/agent/services"))}
+
+    (tmp_path / "serf").mkdir()
+    programs = Mock(consul_dir=tmp_path, state_file=tmp_path / "move.json")
+    monkeypatch.setattr(HostMove, "_side", lambda self: Side.LICTOR)
+    monkeypatch.setattr(HostMove, "_require_migration", Mock())
+    with agent(reply) as fake:
+        move = HostMove(Api(fake.address, token="t"), Mock(), programs, 0, 1, holds_connections=False)
+        move.run(Side.CONSUL, dry_run=True)
+    assert ("services that ACLs hide are not verified" in capsys.readouterr().err) == is_filtered
+
+
+@pytest.mark.parametrize(("status", "line"), [(200, "Still running and healthy: web-1."), (500, "unknown: web-1.")])
+def test_a_chaos_run_calls_healthy_only_what_an_agent_reports(status, line):
+    workload = Mock(node="a")
+    workload.name = "web-1"
+    with agent(lambda number, path: (status, b"{}")) as fake:
+        cluster = Mock(names=["a"], token="", state=lambda name: RUNNING, http_addr=lambda name: fake.address)
+        cluster.layout.workloads = [workload]
+        (text,) = chaos._health_lines(Mock(clusters={"": cluster}))
+    assert text.endswith(line)
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_the_demo_says_if_it_could_not_stop_its_cluster(capsys, tmp_path, monkeypatch, code):
+    monkeypatch.setattr(DemoRunner, "_run", lambda *_: subprocess.CompletedProcess([], code, "", "it hangs"))
+    DemoRunner(tmp_path, 0, cluster_up=True).clean_up()
+    assert ("it hangs" in capsys.readouterr().err) == bool(code)

@@ -64,3 +64,4 @@ async def test_an_agent_that_leaves_its_probe_unanswered_is_reported(monkeypatch
     collector = Collector(Mock(), Mock(), Mock(), None, Mock(), "dc1", False, False, Mock())
     evidence = await with_probes(collector, diagnose(meshes.traffic([], sidecars)).evidence)
     assert [(item.code, item.node) for item in Diagnosis(evidence).problems] == [("agent-silent", "hangs")]
+    assert evidence.unprobed_nodes == {"is-never-asked"}
