@@ -124,7 +124,7 @@ class Difference(Enum):
         "a response before the end of an HTTP/1.1 upload",
         "discards the rest of the upload",
         "closes the connection, so the client must read the response although it cannot send; "
-        "a slow reader [may lose the end](../reference/envoy.md#responses-before-an-upload-ends) of a large one",
+        "the response [may be cut](../reference/envoy.md#responses-before-an-upload-ends)",
     )
     LARGE_EARLY_RESPONSE = (
         "a response before the end of an HTTP/2 upload that fills the caller's window, which is often 65,535 bytes",

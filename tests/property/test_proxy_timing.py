@@ -110,6 +110,23 @@ def test_envoy_cuts_a_large_rejection_of_an_unfinished_upload_for_a_slow_reader(
 
 
 @pytest.mark.external
+def test_envoy_cuts_a_large_rejection_for_a_built_in_caller_that_reads_quickly() -> None:
+    need_envoy()
+    with running_envoy(CA) as envoy:
+
+        def end_of(call: Call) -> str:
+            seen, _ = socket_time.run(
+                through_proxies(one_call(call, route="envoy-callee", small_buffers=False), envoy)
+            )
+            return seen.responses[0].end
+
+        rejection = Call(Body(HUGE), LARGE, responds="instead", server_closes=True)
+        assert "error" in (end_of(rejection) for _ in range(20)), "the caller's reads may overtake the reset"
+        assert end_of(replace(rejection, response=Body(3000))) == "complete"
+        assert end_of(replace(rejection, responds="after")) == "complete"
+
+
+@pytest.mark.external
 def test_envoy_cuts_an_early_http2_response_only_if_it_fills_the_callers_window() -> None:
     need_envoy()
     fills_window, to_slow_reader = (generate(seed, ENVOY_ROUTES) for seed in (586580202, 586580487))

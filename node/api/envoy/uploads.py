@@ -4,6 +4,10 @@ The destination closes such a connection with unread data, which resets it. A ca
 never reads the response. Envoy can delay the close, but only for a whole filter chain, where the same timeout cuts
 off slow readers of downloads and upgraded connections. So uploads get their own connections, which the caller marks
 by ALPN, and each filter chain has a copy for them.
+
+Built-in proxies do not use these copies, although a reset can cut their rejections too. Envoy also closes after a
+successful response that began during the upload, and the timeout would drop its end for a slow reader. Reading ahead
+only raises the size at which that happens. Without the timeout, such a response arrives whole.
 """
 
 from node.api.envoy.connection_auth import HAS_CONNECTION_AUTH

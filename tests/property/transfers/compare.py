@@ -19,7 +19,7 @@ CASE_TIMEOUT_S = 400.0
 SETTLE_S = 10.0
 """How soon after the client and the server have finished a draining proxy must have stopped."""
 BUFFERED_BYTES_MIN = 70_000
-"""An early HTTP/1.1 response of this size fits into the buffers between Envoy and a slow client of Lictor's proxy."""
+"""On loopback, Envoy transmits an early HTTP/1.1 response of this size before it resets the connection."""
 
 
 class Server:
