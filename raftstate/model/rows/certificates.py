@@ -5,6 +5,7 @@ from typing import Any, ClassVar
 
 from msgspec import UNSET, UnsetType
 
+from raftstate.model.rows.hosts import is_expulsion_reason
 from raftstate.model.wire import Row, Wire
 
 
@@ -107,8 +108,12 @@ class Revocation(Row, frozen=True):
         return self.kind, self.service, self.value
 
     def published(self) -> Revocation:
-        """Return what linked clusters get. Envoy needs the node, as it cannot check an upstream's serial number."""
-        return Revocation(self.kind, self.value, self.service or self.service_id, node=self.node)
+        """Return what linked clusters get. Envoy needs the node, as it cannot check an upstream's serial number.
+
+        For an expelled host, only the reason names the node. Other reasons stay in this cluster.
+        """
+        reason = self.reason if is_expulsion_reason(self.reason) else ""
+        return Revocation(self.kind, self.value, self.service or self.service_id, reason, node=self.node)
 
     @property
     def is_expired(self) -> bool:

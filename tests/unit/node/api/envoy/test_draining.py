@@ -8,6 +8,7 @@ from node.api.envoy.withdrawn_endpoints import cluster_name
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import expulsion_reason, host_pattern
+from raftstate.model.rows.linked_trust import LinkedTrust
 from tests.support.envoy.xds import make_snapshot
 
 INSTANCE = Endpoint("host-1", "10.0.0.1", 20000, "db", "db-1")
@@ -71,3 +72,21 @@ def test_an_expulsion_while_the_agent_was_down_ends_the_calls(before, after, par
     restarted.update(replace(make_snapshot(), upstreams=(gone,), revocations=after), lambda _: True)
     assert restarted.generations[name] == int(closes)
     assert not restarted.untracked
+
+
+@pytest.mark.parametrize(("node", "closes"), [("host-1", True), ("host-2", False)])
+def test_an_expulsion_in_a_linked_cluster_ends_the_calls_to_that_host(node: str, closes: bool) -> None:
+    remote = replace(INSTANCE, cluster="dc2")
+    trust = LinkedTrust(cluster="dc2", link_id="id", datacenter="dc2", trust_domain="dc2.consul", roots=())
+    upstream = replace(LEFT, deregistered=(remote,))
+    before = replace(make_snapshot(), upstreams=(upstream,), linked_trust=(trust,))
+    before = replace(before, self=replace(before.self, drain_s=300.0))
+    published = tuple(row.published() for row in expulsion(node))
+    generations = UpstreamGenerations()
+    generations.update(before, lambda _: True)
+    generations.update(replace(before, linked_trust=(replace(trust, revocations=published),)), lambda _: True)
+    assert bool(generations.generations) is closes
+
+
+def test_a_linked_cluster_gets_no_reason_of_an_operator() -> None:
+    assert not Revocation("service", "db", reason="key leaked").published().reason
