@@ -16,6 +16,4 @@ async def test_status_reports_it_until_it_is_removed_from_raft(tmp_path: Path) -
         assert "lictor operator raft remove-peer -id server-3" in await lictor(dc1, "force-leave", "server-3")
         await problems(dc1, "server")
         await lictor(dc1, "operator", "raft", "remove-peer", "-id", "server-3")
-        await problems(dc1, "server", remedy="add a third server")
-        (problem,) = await problems(dc1, "server")
-        assert problem["Text"].startswith("the cluster has two servers, server-1 and server-2")
+        await problems(dc1)

@@ -191,12 +191,10 @@ def _require_all_clear(world: World) -> None:
         text = _status(host)
         if ALL_IS_WELL not in text:
             problems = host.get("mesh/status")["Troubles"]
-            is_expected = all(_is_expected(world, problem) for problem in problems)
+            is_expected = all(_is_about_the_past(world, problem) for problem in problems)
             require(problems and is_expected, f"on {host.name}, it says:\n{text}")
 
 
-def _is_expected(world: World, problem: dict[str, str]) -> bool:
+def _is_about_the_past(world: World, problem: dict[str, str]) -> bool:
     """Status rightly keeps naming a host that was terminated without cleanup, with its last warnings."""
-    if problem["Code"] == "two-servers":
-        return len(world.servers) == 2
     return problem.get("Node") in world.abandoned or problem["Code"] in ABOUT_THE_PAST | world.lasting_findings

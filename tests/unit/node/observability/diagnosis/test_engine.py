@@ -110,10 +110,11 @@ def test_a_server_is_a_problem_if_it_stays_down_and_no_other_may_fail(count: int
         (Servers(frozenset("ab"), non_voters=frozenset("b")), ["server-not-voting"]),
     ],
 )
-def test_two_servers_are_a_warning(servers: Servers, codes: list[str]) -> None:
+def test_two_servers_are_a_note(servers: Servers, codes: list[str]) -> None:
     diagnosis = diagnose(servers=servers, is_complete=True)
-    assert ([problem.code for problem in diagnosis.problems], diagnosis.is_healthy) == (codes, True)
-    assert "two-servers" not in [problem.code for problem in diagnose(servers=servers).problems], "one may be hidden"
+    assert ([item.code for item in diagnosis.problems_and_notes], diagnosis.is_healthy) == (codes, True)
+    assert "two-servers" not in [item.code for item in diagnosis.problems], "status -strict would always fail"
+    assert not diagnose(servers=servers).notes, "one may be hidden"
 
 
 @pytest.mark.parametrize(
