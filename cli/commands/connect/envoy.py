@@ -418,7 +418,8 @@ their instances, certificates, and intentions as RBAC rules. It interoperates wi
 uses the same ports and flags as lictor connect. Arguments after -- are passed to Envoy, and replace the defaults.
 If this command reaches the agent through a Unix socket, Envoy uses the xDS socket beside it.
 
--bootstrap only prints the bootstrap configuration. Use it with Envoy 1.39.1 or later, and pass --drain-time-s 1.
+-bootstrap only prints the bootstrap configuration. Use it with Envoy 1.39.1 or later, and pass these arguments:
+--drain-time-s 1 --config-yaml 'node: {metadata: {lictor.short_drain: true}}'
 With -gateway, it prints a file for lictor gateway -bootstrap-file instead.
 """
 COMMAND = Command(
