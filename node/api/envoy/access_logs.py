@@ -34,6 +34,7 @@ _DEFAULT_FORMAT = {
     "upstream_transport_failure_reason": "%UPSTREAM_TRANSPORT_FAILURE_REASON%",
 }
 """Consul's default format. The query string is omitted from the path, because it may contain secrets."""
+_TCP_FORMAT = {**_DEFAULT_FORMAT, "downstream_transport_failure_reason": "%DOWNSTREAM_TRANSPORT_FAILURE_REASON%"}
 _LOGGER_TYPES = {
     "file": "envoy.extensions.access_loggers.file.v3.FileAccessLog",
     "stderr": "envoy.extensions.access_loggers.stream.v3.StderrAccessLog",
@@ -50,6 +51,17 @@ def http_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:
 def tcp_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:
     """Return the access log of a TCP proxy: one line per closed connection."""
     return _access_log(sidecar, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
+
+
+def with_handshake_failures(log: EnvoyConfig) -> EnvoyConfig:
+    """Add the reason for a failed handshake to a TCP proxy's log, if it has the default format.
+
+    Envoy connects to the app before the handshake ends, so a denied caller's line would look like any other.
+    """
+    config = log.get("typed_config", {})
+    if config.get("log_format") != {"json_format": _DEFAULT_FORMAT}:
+        return log
+    return {**log, "typed_config": {**config, "log_format": {"json_format": _TCP_FORMAT}}}
 
 
 def listener_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:

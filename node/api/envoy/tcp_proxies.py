@@ -39,6 +39,8 @@ def _detach_chain(chain: EnvoyConfig, filters: dict[str, EnvoyConfig]) -> EnvoyC
     config = chain["filters"][-1].get("typed_config", {}) if chain["filters"] else {}
     if config.get("@type") != types.TCP_PROXY_TYPE:
         return chain
+    if logs := config.get("access_log"):  # only here, because a new format within a chain would close its connections
+        config = {**config, "access_log": list(map(access_logs.with_handshake_failures, logs))}
     name = filter_name(config.get("stat_prefix", ""))
     resource = {"name": name, "typed_config": config}
     if filters.setdefault(name, resource) != resource:  # a user's filter has the prefix of another

@@ -164,3 +164,18 @@ async def test_a_service_that_is_excepted_from_a_wildcard_hears_nothing(tmp_path
 
         await mesh.enforced("intentions", "create", "-deny", "WEB", "db")
         assert await heard() == {b""}
+
+
+async def test_the_access_log_shows_a_rejection_in_the_handshake(tmp_path: Path) -> None:
+    """Envoy connects to the app before the handshake ends, so the line would otherwise look like an allowed call."""
+    async with pair(tmp_path) as proxies:
+        mesh = proxies.mesh
+        log = tmp_path / "access.json"
+        settings = {"Enabled": True, "Type": "file", "Path": str(log)}
+        await mesh.dc1.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": settings})
+        await mesh.silent("intentions", "create", "*", "db")
+        proxies.connect_envoy("--concurrency", "1", "--file-flush-interval-msec", "50")
+        await proxies.open_call()
+        await mesh.enforced(*DENY)
+        assert not await asyncio.to_thread(call, proxies.upstream)
+        await eventually(lambda: "verify_cert_failed:_SAN_matcher" in log.read_text())
