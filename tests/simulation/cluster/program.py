@@ -130,11 +130,11 @@ def count_down_hold_by(seconds: float) -> None:
 
 def lictor(arguments: Sequence[str]) -> int:
     """Run a command line in the current process, and return its exit code."""
-    from cli.errors import UserFacingError
+    from cli.errors import UserFacingError, exit_code_of
     from cli.main import run
 
     try:
         return run(arguments)
     except (UserFacingError, OSError) as error:
         print(f"Error: {error}", file=sys.stderr)
-        return 1
+        return exit_code_of(error) if isinstance(error, UserFacingError) else 1

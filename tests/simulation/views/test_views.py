@@ -27,3 +27,10 @@ def test_stale_checks_are_caught():
 def test_the_views_agree_once_new_servers_have_copied_the_history():
     done = simulate("--start 460096913 --seeds 1")
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", ["--start 933927488 --seeds 10", "--start 933927508 --seeds 7"])
+def test_the_views_agree_about_a_denial_that_a_sidecar_has_missed(arguments):
+    done = simulate(arguments)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -12,6 +12,7 @@ from tests.support.views.truth import INTENTIONS, Step, Truth
 
 ROUNDS = 2
 DEADLINE_S = 30.0
+NOT_ENFORCED = 7
 UNVERIFIED = "the token cannot be checked now because no server responds"
 
 
@@ -107,7 +108,7 @@ def _take(cluster: Cluster, step: Step, rng: random.Random) -> None:
         commands = (old and f"delete {' '.join(old.split()[-2:])}", new and f"create {new}")
         for command in filter(None, commands):
             output = cluster.run(rng.choice(truth.majority), f"intentions {command}")
-            assert output.code == 0, output
+            assert output.code == 0 or (output.code == NOT_ENFORCED and truth.may_api_lag), output
     elif step.action == "resize":  # by two, because autopilot removes a dead server from an even number
         truth.servers = cluster.resize(3 if len(truth.servers) > 3 else 5)
     else:
@@ -268,9 +269,13 @@ def why(cluster: Cluster, node: str) -> None:
         _require_outage(truth, node, output.text)
         return
     assert output.stdout, output
-    cause = json.loads(output.stdout)["Cause"]
+    body = json.loads(output.stdout)
+    cause = body["Cause"]
     is_denied = INTENTIONS[truth.intention].verdict == "Denied"
-    if not truth.is_mesh_current:
+    if body["Code"] == "proxy-behind":
+        assert is_denied, output
+        assert truth.may_api_lag, output
+    elif not truth.is_mesh_current:
         assert cause == "agent" or (is_denied and cause == "denied"), output
     elif is_denied:
         assert cause == "denied", output

@@ -77,6 +77,13 @@ class Truth:
         return set(self.hosts.values()) <= set(self.majority)
 
     @property
+    def may_api_lag(self) -> bool:
+        """Whether the sidecar of ``api`` may be running, although no new intention can reach it."""
+        node = self.hosts["api"]
+        is_dead = node in self.failed_hosts and self.stopped[node] == "dead"
+        return node not in self.majority and not is_dead
+
+    @property
     def calls_succeed(self) -> bool | None:
         """Whether ``web`` reaches ``api``; None if it may be either."""
         is_cut = self.isolates_hosts and not self.are_linked(*self.hosts.values())
