@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proxy.clusters.probe import probe_instance
 from proxy.listeners import mesh as listeners
+from proxy.telemetry.access_log import Entry
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.sidecar import AppPort
 from raftstate.model.rows.certificates import Revocation
@@ -80,14 +81,28 @@ async def test_only_a_withdrawal_cuts_off_the_calls_of_both_kinds_of_proxy(chang
         await eventually(lambda: not server.sidecar._mesh.callers)
 
 
-async def test_a_new_instance_id_ends_the_calls_that_only_the_old_one_allowed() -> None:
+async def test_a_new_instance_id_ends_the_calls_that_only_the_old_one_allowed(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async with Mesh() as mesh:
         client, server, _ = await mesh.pair()
         await server.push(intentions=(Intention("web", "backend-1", destination_service="backend", action="allow"),))
         connection = await client.talk()
         await register(server, service_id="backend-2")
         assert counted(server, "cut", "reason") == {"denied": 1}
+        assert "closed an active call from web" in caplog.text
         await until_closed(connection)
+
+
+async def test_a_denied_connection_is_logged_without_bytes_or_a_duration() -> None:
+    async with Mesh() as mesh:
+        _, server, _ = await mesh.pair()
+        await server.push(intentions=())
+        entries: list[Entry] = []
+        server.sidecar._inbound.service.observe(entries.append)
+        await until_closed(await connect(server))
+        await eventually(lambda: entries)
+        assert [(item.origin, item.bytes_received, item.seconds) for item in entries] == [("denied", 0, 0)]
 
 
 async def test_a_deregistered_instance_ends_its_calls_only_after_a_grace_period_each_time() -> None:

@@ -73,6 +73,7 @@ def test_an_ambiguous_path_is_rejected_with_its_own_reason() -> None:
         "/..%3Bx%3By": "parameter",
         "/a%2Fb": "KEEP_UNCHANGED",
         "/%zz": "KEEP_UNCHANGED",
+        "/\xff": "KEEP_UNCHANGED",
         "/%2e%2e%2Fa": "plain form",
     }.items():
         assert words in read(target).rejection

@@ -3,7 +3,10 @@
 import ssl
 
 import pytest
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from cryptography.x509.oid import NameOID
 
 from proxy.errors import BadCertificate, BadConfiguration
 from proxy.identity.contexts import build_material, handshake_result, presented_chain
@@ -25,6 +28,26 @@ def test_identity_has_service_instance_and_serial() -> None:
 
 def test_identity_without_instance() -> None:
     assert identity_of(der(TestCA().leaf("web").cert_pem)).instance == ""
+
+
+def bare_certificate(*instances: str) -> bytes:
+    """Return a certificate of web whose only extension is its SPIFFE ID."""
+    ca = TestCA()
+    leaf = x509.load_pem_x509_certificate(ca.leaf("web").cert_pem.encode())
+    subject = x509.Name([x509.NameAttribute(NameOID.USER_ID, instance) for instance in instances])
+    period = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    builder = x509.CertificateBuilder(leaf.issuer, subject, leaf.public_key(), 1, *period)
+    names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return builder.add_extension(names, critical=False).sign(ca.key, hashes.SHA256()).public_bytes(Encoding.DER)
+
+
+def test_a_certificate_without_basic_constraints_is_no_ca() -> None:
+    assert identity_of(bare_certificate("web-1")).instance == "web-1"
+
+
+def test_a_certificate_may_not_name_two_instances() -> None:
+    with pytest.raises(BadCertificate, match="several instances"):
+        identity_of(bare_certificate("web-1", "web-2"))
 
 
 def test_random_bytes_are_not_a_certificate() -> None:
@@ -66,7 +89,7 @@ def test_an_identity_without_an_instance_does_not_match_every_instance() -> None
 def test_expected_instance() -> None:
     check_expected(WEB, "web", "web-1")
     for service, instance in (("web", "web-2"), ("other", "web-1"), ("web", "")):
-        with pytest.raises(BadCertificate):
+        with pytest.raises(BadCertificate, match=r"but the peer is web \(web-1\)"):
             check_expected(WEB, service, instance)
 
 

@@ -115,6 +115,7 @@ GUARDED_GET = allow("GET", path="/a/", token=True)
         (GUARDED_GET, allow(path="/a/b"), allow("HEAD")),
         (Permission("deny", HTTPMatch(path_prefix="/a/b", methods=("GET",))), GUARDED_GET, allow()),
         (Permission("allow", HTTPMatch(header=(HeaderMatch("x-role", exact="ops", invert=True),)), JWT), allow()),
+        (Permission("allow", HTTPMatch(header=(HeaderMatch("x-role", present=True, invert=True),)), JWT), allow()),
     ],
 )
 def test_both_proxies_require_a_token_for_the_same_requests(permissions: tuple[Permission, ...]) -> None:

@@ -15,6 +15,7 @@ from node.errors import BadRequest, Refused
 from node.server.acl_management.acl_writes import RESET_FILE, AclWrites, encode_write
 from node.server.acl_management.batch_writes import BatchWrites, writes_reserved_key
 from raftstate.model.rows.acl import Token
+from raftstate.model.rows.auth_method import AuthMethod
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.state import commands as c
 from raftstate.state.request_ids import split_digest
@@ -49,6 +50,17 @@ async def applied(directory: Path, command: Any, secret: str = "", rows: dict | 
     writes = AclWrites(apply, tokens, backend.secrets, directory, lambda name, _: asyncio.sleep(0, rows[name]))
     await writes.run(encode_write(ROOT, command, "", secret))
     return [item.args[0] for item in apply.await_args_list]
+
+
+async def test_an_unusable_auth_method_is_not_stored(tmp_path: Path) -> None:
+    backend = LocalBackend()
+    apply = AsyncMock(return_value=Mock(refusal=None))
+    validate = AsyncMock(side_effect=BadRequest("it has no keys"))
+    tokens = TokenResolver(backend, management_secret=ROOT)
+    writes = AclWrites(apply, tokens, backend.secrets, tmp_path, AsyncMock(), validate)
+    with pytest.raises(BadRequest, match="no keys"):
+        await writes.run(encode_write(ROOT, c.UpsertAuthMethod(AuthMethod("okta", "jwt")), "", ""))
+    apply.assert_not_awaited()
 
 
 async def test_a_secret_must_be_that_of_its_token(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from node.errors import NotApproved
 from raftstate.acl import DENY_ALL
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.intention import Intention, Permission
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from tests.support.api import http_api
@@ -112,3 +113,17 @@ def test_the_leader_is_not_asked_again_nor_that_of_another_datacenter(is_remote:
     request = {PRINCIPAL: Principal("id", DENY_ALL), COMMAND_AUTHORIZED: is_authorized}
     rules = rules_for_leader(ctx, request, c.DeregisterService("host", "web-1"))
     assert rules == (b"" if is_remote or is_authorized else b"rules")
+
+
+@pytest.mark.parametrize(
+    ("command", "rules"),
+    [
+        (c.UpsertIntention(Intention("web", "db", action="allow")), b"rules"),
+        (c.UpsertIntention(Intention("web", "db", permissions=(Permission("allow"),))), b""),
+        (c.DeleteConfigEntry("service-resolver", "db"), b"rules"),
+        (c.DeleteConfigEntry("service-defaults", "db"), b""),
+    ],
+)
+def test_the_node_authorizes_a_write_whose_protocols_it_checks(command: Any, rules: bytes) -> None:
+    ctx = Mock(is_remote=False, **{"access.tokens.rules_of.return_value": b"rules"})
+    assert rules_for_leader(ctx, {PRINCIPAL: Principal("id", DENY_ALL)}, command) == rules
