@@ -23,6 +23,10 @@ EXCLUSIONS = {
     "local_cluster/test_walkthrough.py::test_the_walkthrough_line_by_line": (
         "it expects no line `Enforced on 1 proxy` after a deleted intention"
     ),
+    "servers/test_moved_hosts.py::test_a_moved_host_leaves_the_hosts_that_join_later_guarded[release1]": _OLD_PROGRAM,
+    "servers/test_moved_hosts.py::test_rebuilds_with_both_settings_changed_lift_no_denial[built-in-release3]": (
+        _OLD_PROGRAM
+    ),
     "servers/test_server_replacement.py::test_all_servers_are_replaced_without_losing_a_write_or_a_call[upgraded": (
         _OLD_PROGRAM
     ),
