@@ -170,7 +170,7 @@ class HostMove:
             note("Warning: Lictor's agent is down, so this host's services are not verified after the move")
             return HostState(node)
         state = read_host_state(self.agent)
-        if self.agent.agent.services().send().is_filtered:
+        if state.is_partial:
             note("Warning: the services that ACLs hide are not verified after the move: use a management token")
         if target is Side.LICTOR:
             for line in self.programs.describe():

@@ -28,6 +28,8 @@ class HostState(msgspec.Struct, frozen=True):
     """The services that have a critical alias check."""
     published_services: frozenset[str] = frozenset()
     """The services that were in Consul's catalog before a move to Lictor."""
+    is_partial: bool = False
+    """Whether ACLs hide some of the services."""
 
 
 def read_host_state(agent: Api) -> HostState:
@@ -35,7 +37,8 @@ def read_host_state(agent: Api) -> HostState:
     config = agent.agent.info().fetch()["Config"]
     if config["Server"]:
         raise CliError(f"{config['NodeName']} is a server: only client agents move, and servers stop at the handover")
-    services = agent.agent.services().fetch()
+    listing = agent.agent.services().send()
+    services = listing.json()
     checks = agent.agent.checks().fetch()
     # An alias check fails during maintenance, and a TTL check depends on the application's timing.
     probes = [check for check in checks.values() if check["Type"] not in ("alias", "ttl")]
@@ -51,6 +54,7 @@ def read_host_state(agent: Api) -> HostState:
         frozenset(port for proxy in proxies.values() for port in _upstream_ports(proxy) if port in ports),
         MAINTENANCE in checks and checks[MAINTENANCE]["Notes"] != DRAIN_REASON,
         frozenset(check["ServiceID"] for check in aliases if check["Status"] == CRITICAL),
+        is_partial=listing.is_filtered,
     )
 
 
