@@ -16,6 +16,7 @@ from cli.commands.local import chaos
 from cli.commands.migrate.host import HostMove
 from cli.commands.migrate.programs import Side
 from cli.commands.observe.overview import status_lines
+from cli.local.cluster.mesh import Mesh
 from cli.local.cluster.processes import RUNNING
 from cli.main import main
 from node.api.client.response import FILTERED_HEADER
@@ -225,10 +226,11 @@ def test_a_move_says_that_hidden_services_are_not_verified(capsys, tmp_path, mon
 def test_a_chaos_run_calls_healthy_only_what_an_agent_reports(status, line):
     workload = Mock(node="a")
     workload.name = "web-1"
-    with agent(lambda number, path: (status, b"{}")) as fake:
+    checks = json.dumps({"alive": {"ServiceID": "web-1", "Status": "passing"}}).encode()
+    with agent(lambda number, path: (status, checks)) as fake:
         cluster = Mock(names=["a"], token="", state=lambda name: RUNNING, http_addr=lambda name: fake.address)
         cluster.layout.workloads = [workload]
-        (text,) = chaos._health_lines(Mock(clusters={"": cluster}))
+        (text,) = chaos._health_lines(Mesh(cluster, print).await_health(0))
     assert text.endswith(line)
 
 
