@@ -16,8 +16,9 @@ from cli.commands.local import chaos
 from cli.commands.migrate.host import HostMove
 from cli.commands.migrate.programs import Side
 from cli.commands.observe.overview import status_lines
-from cli.local.cluster.mesh import Mesh
+from cli.local.cluster.mesh import Mesh, WorkloadStatus
 from cli.local.cluster.processes import RUNNING
+from cli.local.cluster.workloads import PROXY
 from cli.main import main
 from node.api.client.response import FILTERED_HEADER
 from node.backend.protocol.ca_rpcs import GetExternalCa
@@ -232,6 +233,10 @@ def test_a_chaos_run_calls_healthy_only_what_an_agent_reports(status, line):
         cluster.layout.workloads = [workload]
         (text,) = chaos._health_lines(Mesh(cluster, print).await_health(0))
     assert text.endswith(line)
+
+
+def test_a_running_shared_proxy_is_healthy_although_it_has_no_checks():
+    assert WorkloadStatus("proxy@a", PROXY, RUNNING, 1, "a", 0, "-", {}, "proxy@a").is_healthy
 
 
 @pytest.mark.parametrize("code", [0, 1])
