@@ -8,11 +8,13 @@ a new generation.
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import NamedTuple
 
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.withdrawn_endpoints import cluster_name
-from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import expulsion_reason, is_expulsion_reason
 
@@ -24,14 +26,18 @@ Revocations = frozenset[tuple[str, str, str]]
 """Revocations, as (kind, service, value)."""
 
 
+def _endpoints(upstream: SidecarUpstream) -> Iterator[Endpoint]:
+    """Return the current and the deregistered instances of all its targets."""
+    return chain(upstream.endpoints, upstream.deregistered, *upstream.targets.values())
+
+
 def revocations_for(upstream: SidecarUpstream, revocations: Sequence[Revocation], cluster: str = "") -> Revocations:
     """Return a cluster's revocations of an upstream's services and instances."""
     targets = upstream.plan.targets.values() if upstream.plan is not None else ()
     services = {target.service for target in targets if target.cluster == cluster}
     if not cluster and (services or not targets):
         services.add(upstream.service)
-    groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    endpoints = [item for group in groups for item in group if item.cluster == cluster]
+    endpoints = [item for item in _endpoints(upstream) if item.cluster == cluster]
     instances = {item.service_id for item in endpoints}
     matches = frozenset(
         (row.kind, row.service, row.value)
@@ -71,8 +77,7 @@ def _destinations(upstream: SidecarUpstream) -> tuple[str, ...]:
 
 def _has_expelled_host(upstream: SidecarUpstream, before: Snapshot, now: Snapshot) -> bool:
     """Whether the host of a current or deregistered instance has just been expelled."""
-    groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    hosts = {(item.cluster, expulsion_reason(item.node)) for group in groups for item in group}
+    hosts = {(item.cluster, expulsion_reason(item.node)) for item in _endpoints(upstream)}
     for cluster in {cluster for cluster, _ in hosts}:
         known = {row.value for row in before.revocations_of(cluster)}
         if any(row.value not in known and (cluster, row.reason) in hosts for row in now.revocations_of(cluster)):
@@ -80,15 +85,28 @@ def _has_expelled_host(upstream: SidecarUpstream, before: Snapshot, now: Snapsho
     return False
 
 
-def _expulsions(snapshot: Snapshot) -> Revocations:
-    """Return the revocations of expelled hosts, in this cluster and the linked ones."""
+def _calls_linked_cluster(upstream: SidecarUpstream) -> bool:
+    targets = upstream.plan.targets.values() if upstream.plan is not None else ()
+    return any(target.cluster for target in targets) or any(item.cluster for item in _endpoints(upstream))
+
+
+class _Expulsions(NamedTuple):
+    """Digests of the expelled hosts. They always differ, so a digest also says which of the two it is."""
+
+    local: str = ""
+    with_linked: str = ""
+
+
+def _expulsions(snapshot: Snapshot) -> _Expulsions:
     clusters = ("", *(row.cluster for row in snapshot.linked_trust))
-    return frozenset(
+    rows = frozenset(
         (row.kind, cluster, row.value)
         for cluster in clusters
         for row in snapshot.revocations_of(cluster)
         if is_expulsion_reason(row.reason)
     )
+    local = frozenset((kind, cluster, value) for kind, cluster, value in rows if not cluster)
+    return _Expulsions(_digest(local), _digest(rows | {("linked", "", "")}))
 
 
 def _has_same_revocations(before: Snapshot, now: Snapshot) -> bool:
@@ -105,8 +123,10 @@ class UpstreamGenerations:
         change or go to an instance that has left the cluster.
         """
         self._revocations: dict[str, Revocations] = {}
-        self._expulsions = ""
-        """A digest of all expulsions. A later stream no longer knows which upstreams an expelled host has served."""
+        self._expulsions = _Expulsions()
+        """A later stream no longer knows which upstreams an expelled host has served."""
+        self._linked: set[str] = set()
+        """Upstreams that may have open calls to a linked cluster."""
         self._digests: dict[str, tuple[str, str]] = {}
         """The digests of revocations and of expulsions from an earlier stream of the Envoy, not compared yet."""
         self._snapshot: Snapshot | None = None
@@ -127,9 +147,11 @@ class UpstreamGenerations:
                 self.increment(name)
             self._revocations[name] = current
             self._remember_route(upstream)
+            if name not in self._linked and _calls_linked_cluster(upstream):
+                self._linked.add(name)
         self._routes = {name: self._routes[name] for name in map(cluster_name, snapshot.upstreams)}
         if self._snapshot is None or not _has_same_revocations(self._snapshot, snapshot):
-            self._expulsions = _digest(_expulsions(snapshot))
+            self._expulsions = _expulsions(snapshot)
         self._snapshot = snapshot
         self._increment_changed_since_resume()
 
@@ -158,7 +180,8 @@ class UpstreamGenerations:
         """Return the state that a later stream of this Envoy resumes from."""
         digest = _digest(self._revocations.get(name, frozenset()))
         calls = "mixed" if name in self.untracked else "clear"
-        return f"{self.generations.get(name, 0)}.{digest}.{calls}.{self._expulsions}"
+        expulsions = self._expulsions.with_linked if name in self._linked else self._expulsions.local
+        return f"{self.generations.get(name, 0)}.{digest}.{calls}.{expulsions}"
 
     def resume(self, name: str, state: str) -> None:
         """Resume from the state that an Envoy sends. Invalid state is ignored."""
@@ -175,7 +198,9 @@ class UpstreamGenerations:
     def _increment_changed_since_resume(self) -> None:
         for name in self._digests.keys() & self._revocations.keys():
             digest, expulsions = self._digests.pop(name)
-            if digest != _digest(self._revocations[name]) or expulsions not in ("", self._expulsions):
+            if expulsions == self._expulsions.with_linked:
+                self._linked.add(name)
+            if digest != _digest(self._revocations[name]) or expulsions not in ("", *self._expulsions):
                 self.increment(name)
 
     def increment(self, name: str) -> None:

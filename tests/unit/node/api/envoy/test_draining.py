@@ -90,3 +90,28 @@ def test_an_expulsion_in_a_linked_cluster_ends_the_calls_to_that_host(node: str,
 
 def test_a_linked_cluster_gets_no_reason_of_an_operator() -> None:
     assert not Revocation("service", "db", reason="key leaked").published().reason
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+@pytest.mark.parametrize(("cluster", "closes"), [("dc2", True), ("", False)])
+def test_a_linked_clusters_expulsion_while_the_agent_was_down_spares_local_upstreams(cluster, closes, restarts):
+    trust = LinkedTrust(cluster="dc2", link_id="id", datacenter="dc2", trust_domain="dc2.consul", roots=())
+    calling = replace(LEFT, deregistered=(replace(INSTANCE, cluster=cluster),))
+    gone = replace(make_snapshot(), upstreams=(replace(LEFT, deregistered=()),), linked_trust=(trust,))
+    name = cluster_name(calling)
+
+    def restarted(earlier, snapshot):
+        later = UpstreamGenerations()
+        later.resume(name, earlier.state(name))
+        later.update(snapshot, lambda _: True)
+        return later
+
+    generations = UpstreamGenerations()
+    generations.update(replace(gone, upstreams=(calling,)), lambda _: True)
+    generations.update(gone, lambda _: True)
+    for _ in range(restarts):
+        generations = restarted(generations, gone)
+    assert not generations.generations.get(name)
+    published = tuple(row.published() for row in expulsion("host-1"))
+    generations = restarted(generations, replace(gone, linked_trust=(replace(trust, revocations=published),)))
+    assert generations.generations[name] == int(closes)
