@@ -3,6 +3,8 @@
 import asyncio
 import json
 import signal
+import socket
+import ssl
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, closing
@@ -13,9 +15,10 @@ from typing import Any
 
 import pytest
 
+from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
 from node.processes.sidecar.upstreams import UpstreamSpec
-from tests.support.envoy.sidecars import GREETING, Line, call, echo, need_envoy
+from tests.support.envoy.sidecars import GREETING, TIMEOUT_S, Line, call, echo, need_envoy, tls_from
 from tests.support.nodes.dev_agent import LICTOR, running
 from tests.support.nodes.enforcing import Site, site
 from tests.support.ports import free_ports
@@ -35,6 +38,7 @@ class Pair:
     directory: Path
     stack: ExitStack
     upstream: str
+    public_port: int
 
     def run(self, *command: str) -> Popen[bytes]:
         return self.stack.enter_context(running(*command, log=self.directory / f"{uuid.uuid4()}.envoy"))
@@ -61,6 +65,15 @@ class Pair:
         assert await asyncio.to_thread(line.hear) == GREETING
         return line
 
+    def first_words(self, tls: ssl.SSLContext) -> bytes:
+        """Return what db says to a silent caller without a sidecar."""
+        with socket.create_connection(("127.0.0.1", self.public_port), TIMEOUT_S) as plain:
+            try:
+                with tls.wrap_socket(plain) as connection:
+                    return connection.recv(len(GREETING))
+            except ssl.SSLError, ConnectionError:
+                return b""
+
     async def cannot_confirm(self, line: Line, cause: str) -> None:
         code, output = await self.mesh.lictor(*DENY, "-confirm-within=20s")
         assert await asyncio.to_thread(line.ask), "the denied connection is closed"
@@ -78,7 +91,7 @@ async def pair(directory: Path) -> AsyncIterator[Pair]:
             await mesh.silent("intentions", "create", "web", "db")
             web = await mesh.start("web-1", "server-1", upstreams=(UpstreamSpec("db"),))
             try:
-                yield Pair(mesh, directory, stack, f"127.0.0.1:{web.ports.upstreams['db']}")
+                yield Pair(mesh, directory, stack, f"127.0.0.1:{web.ports.upstreams['db']}", public)
             finally:
                 await asyncio.to_thread(stack.close)
 
@@ -157,8 +170,12 @@ async def test_a_service_that_is_excepted_from_a_wildcard_hears_nothing(tmp_path
         await mesh.lictor("intentions", "delete", "web", "db")
         await eventually(heard, equals={b"one hello\n"})
 
+        # A revoked sidecar makes no calls, so only a caller that has kept the key reaches Envoy.
+        api = Api(mesh.dc1.config.node("server-1").http_endpoint)
+        kept = await asyncio.to_thread(tls_from, api, tmp_path, "web")
+        assert await asyncio.to_thread(proxies.first_words, kept) == GREETING
         await mesh.enforced("identity", "revoke", "-service", "web", on="2 proxies")
-        assert await heard() == {b""}
+        assert await asyncio.to_thread(proxies.first_words, kept) == b""
         await mesh.lictor("identity", "restore", "-service", "web")
         await eventually(heard, equals={b"one hello\n"})
 

@@ -6,10 +6,12 @@ import socket
 import socketserver
 import ssl
 import urllib.request
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
 from cli.errors import UserFacingError
 from tests.support.apps.threads import QuietHandler, serving
@@ -143,12 +145,16 @@ def restore(mesh: Mesh, instance: str) -> None:
 
 def tls_of(mesh: Mesh, service: str) -> ssl.SSLContext:
     """Return TLS settings for a caller without a sidecar, with a service's leaf certificate from host A's agent."""
-    leaf = mesh.api().get(f"/v1/agent/connect/ca/leaf/{service}").json()
-    files = mesh.directory / f"{service}.pem"
+    return tls_from(mesh.api(), mesh.directory, service)
+
+
+def tls_from(api: Api, directory: Path, service: str) -> ssl.SSLContext:
+    leaf = api.get(f"/v1/agent/connect/ca/leaf/{service}").json()
+    files = directory / f"{service}.pem"
     files.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False
-    roots = mesh.api().get("/v1/agent/connect/ca/roots").json()["Roots"]
+    roots = api.get("/v1/agent/connect/ca/roots").json()["Roots"]
     tls.load_verify_locations(cadata="\n".join(root["RootCert"] for root in roots))
     tls.load_cert_chain(files)
     return tls
