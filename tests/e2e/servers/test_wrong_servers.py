@@ -151,7 +151,7 @@ async def test_a_host_that_joins_refused_servers_follows_the_real_ones(tmp_path)
         await dc.put(DENY, {"Action": "deny"})
         await eventually(lambda: dc.nodes["client-2"].member.link.known.lineage.is_guarded)
         # A thread saves this file. If it were still at work, the file would return after its deletion.
-        lineage_file = dc.config.tls_dir / f"{CLIENT}-lineage.json"
+        lineage_file = TlsFiles(dc.config.tls_dir).lineage(CLIENT)
         await eventually(lambda: json.loads(lineage_file.read_text())["is_guarded"], ignoring=(FileNotFoundError,))
         await dc.stop(CLIENT)
         discard(disk(dc, CLIENT))
