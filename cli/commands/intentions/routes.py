@@ -1,11 +1,10 @@
 """The flags of ``lictor intentions learn`` that describe an API's routes, and its notes about them."""
 
-import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
-from cli.commands.intentions.openapi import read_routes
+from cli.commands.intentions.openapi import OTHER_SYNTAX, read_description
 from cli.errors import UsageError
 from cli.terminal.flags import Args
 from cli.terminal.output import name_list
@@ -18,7 +17,6 @@ from raftstate.model.values.name_case import name_key
 OFFERS_SHOWN_MAX = 3
 SERVICES_SHOWN_MAX = 10
 UNCOVERED_SHOWN_MAX = 50
-_OTHER_SYNTAX = re.compile(r"\*|/:[A-Za-z_]|<\w.*>|\[\^|\s")
 
 
 class Literals(NamedTuple):
@@ -35,10 +33,17 @@ class GivenRoutes:
     def __init__(self, args: Args) -> None:
         self._given: dict[str, list[Route]] = {}
         self._described: dict[str, list[Route]] = {}
+        self._skipped: dict[str, list[str]] = {}
+        self._by_query: dict[str, str] = {}
+        """For each service, an example."""
         for service, template in _values(args, "route", "TEMPLATE"):
             self._given.setdefault(service, []).append(_parsed(template))
         for service, source in _values(args, "openapi", "FILE"):
-            self._described.setdefault(service, []).extend(read_routes(source))
+            description = read_description(source)
+            self._described.setdefault(service, []).extend(description.routes)
+            self._skipped.setdefault(service, []).extend(description.skipped)
+            if description.by_query:
+                self._by_query.setdefault(service, description.by_query[0])
         self.by_service = {
             service: Routes(self._described.get(service, ()), self._given.get(service, ()))
             for service in sorted({*self._given, *self._described})
@@ -52,6 +57,7 @@ class GivenRoutes:
 
     def notes(self, pairs: Sequence[Mapping[str, Any]], since: float) -> Iterator[str]:
         """Yield the routes that match no call or that the record hides, and the calls that no route covers."""
+        yield from self._file_notes()
         for service, routes in self.by_service.items():
             own = (recent_requests(pair, since) for pair in pairs if name_key(pair["Destination"]) == service)
             by_caller = [{(item["Method"], path_of(item)) for item in items if path_of(item)} for items in own]
@@ -66,12 +72,24 @@ class GivenRoutes:
             if unused := [route.template for route in self._given.get(service, ()) if route.regex not in used]:
                 yield f"no call to {service} has used {name_list(unused)}."
             if uncovered := sorted((path, method) for (method, path), route in found.items() if route is None):
-                yield from _lines(f"no template covers these calls to {service}:", uncovered)
+                yield from _lines(f"no template covers these calls to {service}:", _texts(uncovered))
             if hidden := sorted({item for requests in by_caller for item in _hidden_routes(routes, requests)}):
                 heading = (
                     f"these routes of {service} may be unused, but are not denied, because a pattern includes them:"
                 )
-                yield from _lines(heading, hidden)
+                yield from _lines(heading, _texts(hidden))
+
+    def _file_notes(self) -> Iterator[str]:
+        for service, skipped in self._skipped.items():
+            if skipped:
+                heading = f"these paths in the OpenAPI file of {service} are skipped, so they get no permission:"
+                yield from _lines(heading, skipped)
+        if self._by_query:
+            example = next(iter(self._by_query.values()))
+            yield (
+                f"some operations of {name_list(list(self._by_query))} differ only by their query, as at {example}. "
+                "Permissions cannot tell them apart, so allowing one allows the others with that method and path."
+            )
 
 
 def _hidden_routes(routes: Routes, requests: Set[tuple[str, str]]) -> Iterator[tuple[str, str]]:
@@ -82,10 +100,14 @@ def _hidden_routes(routes: Routes, requests: Set[tuple[str, str]]) -> Iterator[t
         yield from ((route.template, method) for route in hidden if (method, route) not in used)
 
 
-def _lines(heading: str, requests: Sequence[tuple[str, str]]) -> Iterator[str]:
-    lines = [f"{method} {path}" for path, method in requests[:UNCOVERED_SHOWN_MAX]]
-    if len(requests) > UNCOVERED_SHOWN_MAX:
-        lines.append(f"and {len(requests) - UNCOVERED_SHOWN_MAX} more")
+def _texts(requests: Iterable[tuple[str, str]]) -> list[str]:
+    return [f"{method} {path}" for path, method in requests]
+
+
+def _lines(heading: str, texts: Sequence[str]) -> Iterator[str]:
+    lines = list(texts[:UNCOVERED_SHOWN_MAX])
+    if len(texts) > UNCOVERED_SHOWN_MAX:
+        lines.append(f"and {len(texts) - UNCOVERED_SHOWN_MAX} more")
     yield "\n  ".join((heading, *lines))
 
 
@@ -99,7 +121,7 @@ def _values(args: Args, flag: str, what: str) -> Iterator[tuple[str, str]]:
 
 def _parsed(template: str) -> Route:
     try:
-        if _OTHER_SYNTAX.search(template):
+        if OTHER_SYNTAX.search(template):
             raise ValueError("give only a path, with {name} for one segment, and {name...} for several")
         return route_of(template)
     except ValueError as error:

@@ -131,13 +131,8 @@ def diff_lines(change: Change) -> Iterator[str]:
     yield f"{change.sign} {change.row.kind} {change.row.name}"
     if change.after is None:
         return
-    before = flatten(change.before.public_fields()) if change.before is not None else {}
-    after = flatten(change.after.public_fields())
-    for path in dict.fromkeys((*before, *after)):
-        old = before.get(path)
-        new = after.get(path)
-        if is_identical(old, new):
-            continue
+    before = change.before.public_fields() if change.before is not None else {}
+    for path, old, new in differences(before, change.after.public_fields()):
         if isinstance(new, str) and "\n" in new:
             yield f"    {path}:"
             yield from (f"      {line}" for line in _text_lines(old if isinstance(old, str) else "", new))
@@ -148,6 +143,41 @@ def diff_lines(change: Change) -> Iterator[str]:
         else:
             yield f"    {path}: {_format_value(old)} -> {_format_value(new)}"
     yield from (f"    {path}: (changed)" for path in change.secrets)
+
+
+def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the path, the old value and the new value of each field that differs. None stands for no value."""
+    for name in {**before, **after}:
+        old = before.get(name)
+        new = after.get(name)
+        if name == "Permissions" and isinstance(old, list) and isinstance(new, list):
+            yield from _permission_differences(old, new)
+        else:
+            yield from _different_leaves(name, old, new)
+
+
+def _permission_differences(old: list[Any], new: list[Any]) -> Iterator[tuple[str, Any, Any]]:
+    """Leave out the permissions that only have another number. Order matters, so one that is moved is shown."""
+    old_texts, new_texts = ([json.dumps(item, sort_keys=True) for item in items] for items in (old, new))
+    matcher = difflib.SequenceMatcher(None, old_texts, new_texts, autojunk=False)
+    for tag, old_start, old_end, new_start, new_end in matcher.get_opcodes():
+        if tag == "equal":
+            continue
+        if old_end - old_start == new_end - new_start == 1:
+            yield from _different_leaves(f"Permissions[{new_start}]", old[old_start], new[new_start])
+            continue
+        for position in range(old_start, old_end):
+            yield from _different_leaves(f"Permissions[{position}]", old[position], None)
+        for position in range(new_start, new_end):
+            yield from _different_leaves(f"Permissions[{position}]", None, new[position])
+
+
+def _different_leaves(name: str, old: Any, new: Any) -> Iterator[tuple[str, Any, Any]]:
+    before = flatten(old, name)
+    after = flatten(new, name)
+    for path in {**before, **after}:
+        if not is_identical(before.get(path), after.get(path)):
+            yield path, before.get(path), after.get(path)
 
 
 def summary(changes: Iterable[Change]) -> str:

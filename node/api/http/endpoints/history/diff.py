@@ -6,7 +6,7 @@ from difflib import SequenceMatcher
 from itertools import islice
 from typing import Any
 
-from node.api.desired_state.plan import DIFF_CHARS_MAX, flatten
+from node.api.desired_state.plan import DIFF_CHARS_MAX, differences, flatten
 from raftstate.model.values.equality import is_identical
 from raftstate.model.values.private_keys import redacted
 
@@ -19,12 +19,8 @@ _MORE = "  …"
 
 def diff(before: Mapping[str, Any] | None, after: Mapping[str, Any] | None) -> list[str]:
     """Return the lines that were removed and added."""
-    old = flatten(before or {})
-    new = flatten(after or {})
-    paths = (path for path in {**old, **new} if not is_identical(old.get(path), new.get(path)))
-    lines = list(
-        islice((line for path in paths for line in _field(path, old.get(path), new.get(path))), LINES_MAX + 1)
-    )
+    fields = differences(before or {}, after or {})
+    lines = list(islice((line for field in fields for line in _field(*field)), LINES_MAX + 1))
     return [*lines[:LINES_MAX], _MORE] if len(lines) > LINES_MAX else lines
 
 
