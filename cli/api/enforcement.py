@@ -5,14 +5,13 @@ The write has succeeded by then. So whatever fails here, the only error is `NotE
 
 import shlex
 import time
-from collections.abc import Iterator
 
 from cli.api.client import Api
-from cli.api.narrowing import ALL, Scope
 from cli.errors import NotEnforced, Rejected, UserFacingError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import called_as_consul, echo, name_list, note, one_line
 from cli.terminal.progress import Progress
+from node.api.desired_state.narrowing import ALL, Scope
 from raftstate.model.values.address import without_password
 lazy from node.api.client.results import EnforcementProblem, EnforcementReport
 
@@ -20,8 +19,6 @@ DEFAULT_WAIT_S = 5.0
 STEP_S = 1.0
 """The longest wait of one request, so that a result is at hand if the leader is lost."""
 RETRY_S = 0.2
-NAMES_MAX = 50
-"""With more services than this, all are waited for. Their names must fit into a URL."""
 _CANNOT_ASK = (400, 403, 404, 405, 409, 501)
 
 CONFIRM_FLAG = Flag(
@@ -63,7 +60,7 @@ def wait_for_proxies(api: Api, scope: Scope, wait_s: float) -> EnforcementReport
             started_at = time.monotonic()
             step_s = min(STEP_S, max(0.0, deadline - started_at))
             params = [
-                *_params(scope),
+                *scope.params(),
                 ("wait", f"{step_s * 1000:.0f}ms"),
                 ("at", str(report["Index"] if report else 0)),
             ]
@@ -79,16 +76,6 @@ def wait_for_proxies(api: Api, scope: Scope, wait_s: float) -> EnforcementReport
                 if not _may_improve(report) or time.monotonic() >= deadline:
                     return report
             time.sleep(max(0.0, started_at + RETRY_S - time.monotonic()))
-
-
-def _params(scope: Scope) -> Iterator[tuple[str, str]]:
-    yield from (("subject", name) for name in sorted(scope.subjects))
-    yield from (("service", name) for name in _services(scope))
-    yield from (("instance", name) for name in sorted(scope.instances))
-
-
-def _services(scope: Scope) -> list[str]:
-    return [ALL] if ALL in scope.services or len(scope.services) > NAMES_MAX else sorted(scope.services)
 
 
 def _may_improve(report: EnforcementReport) -> bool:
@@ -112,7 +99,7 @@ def _may_have_proxies(api: Api, scope: Scope, error: UserFacingError) -> bool:
         response = reader.health.checks("passing").send()
     except UserFacingError:
         return True
-    is_for_all = scope.subjects != {"intentions"} or _services(scope) == [ALL]
+    is_for_all = scope.subjects != {"intentions"} or scope.names() == [ALL]
     prefixes = ("",) if is_for_all else tuple(name.partition(":")[0].lower() for name in scope.services)
     running = (row["ServiceName"].lower() for row in response.json() if row["Name"] == "Sidecar Stream")
     return response.is_filtered or any(name.startswith(prefixes) for name in running)
@@ -167,4 +154,4 @@ def repetition(args: Args, scope: Scope) -> str:
     for flag in ("http-addr", "datacenter", "token-file"):
         if args.given(flag):
             words += [f"-{flag}", without_password(args.text(flag))]
-    return one_line(shlex.join([*words, *_services(scope)]))
+    return one_line(shlex.join([*words, *scope.names()]))

@@ -91,6 +91,7 @@ ELSEWHERE = {
     "GET /v1/history/import", "PUT /v1/history/import",  # in e2e/consul/test_import_again.pytest_history.py
     "PUT /v1/mesh/verdicts",  # in test_access_hidden
     "GET /v1/connect/enforcement",  # in e2e/authorization/test_enforcement.py
+    "PUT /v1/internal/ui/enforcement-scope",  # it reads nothing
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
     "GET /v1/agent/version",  # in acl/test_as_consul

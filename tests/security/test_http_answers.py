@@ -91,6 +91,7 @@ WRITES: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/batch/check", [{"KV": {"Key": "b", "Value": "dg=="}}]),
     ("PUT", "/v1/batch/warnings", [{"ConfigEntry": {"Kind": "tcp-route", "Name": "db"}}]),
     ("PUT", "/v1/batch/secrets", [{"KV": {"Key": "b", "Value": "dg=="}}]),
+    ("PUT", "/v1/internal/ui/enforcement-scope", [{"Object": "intention/web/api", "Before": {"Action": "allow"}}]),
     ("PUT", "/v1/mesh/verdicts", {"Pairs": [["web", "api"]]}),
     ("PUT", "/v1/mesh/simulate", {"Intentions": [{"SourceName": "a", "DestinationName": "b", "Action": "deny"}]}),
     ("PUT", "/v1/event/fire/deploy?node=.*", b"payload"),

@@ -135,10 +135,11 @@ async def test_allow_names_a_denial_in_another_spelling(empty: Node, page: Page)
     assert len(await empty.get("/v1/connect/intentions")) == 1
 
 
-async def test_a_denial_names_the_hosts_that_are_behind(empty: Node, page: Page) -> None:
+async def test_a_denial_names_the_hosts_until_they_have_caught_up(empty: Node, page: Page) -> None:
     proxy = {"Node": "host-7", "ID": "api-1-sidecar-proxy", "Service": "api"}
     problem = {"State": "behind", "Message": "it is paused", "Datacenter": "", "Count": 2, "Proxies": [proxy]}
     report = {"Verdict": "not-enforced", "Enforced": 3, "Problems": [problem]}
+    report["Index"] = 7
     await page.route("**/v1/connect/enforcement?*service=api*", lambda route: route.fulfill(json=report))
     await empty.put(EXACT.format("web", "api"), {"Action": "allow"})
     await page.goto("/ui/intentions?q=")
@@ -149,6 +150,9 @@ async def test_a_denial_names_the_hosts_that_are_behind(empty: Node, page: Page)
         "web → api: stored, but not enforced everywhere. host-7 (api-1-sidecar-proxy), 1 more proxy: it is paused. "
         "Confirmed by 3 other proxies."
     )
+    report |= {"Verdict": "enforced", "Enforced": 5, "Problems": []}
+    await expect(page.locator("#toasts")).to_contain_text("web → api: enforced on 5 proxies")
+    await expect(page.locator(".toast.bad")).to_have_count(0)
 
 
 async def test_a_preview_has_the_rate_that_it_cuts_and_all_its_rows(empty: Node, page: Page) -> None:

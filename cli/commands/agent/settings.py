@@ -4,10 +4,10 @@ import json
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import DEFAULT_POLICY
 from cli.errors import UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, name_list, note, print_json, print_table
+from node.api.desired_state.narrowing import DEFAULT_POLICY
 lazy from node.api.client.results import EffectiveSetting
 
 _JSON = Flag("json", "print the API response as JSON", switch=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from cli.api.narrowing import Scope, of_any, of_change, of_services, of_unknown_change, union
+from node.api.desired_state.narrowing import ALL, Scope, of_change, of_services, union
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import DesiredState
 
@@ -11,10 +11,10 @@ def scope_of(changes: Sequence[Change], desired: DesiredState | None = None, *, 
     """Without changes, the command may be a repetition, so it waits for all that ``desired`` could have changed."""
     if changes or desired is None:
         return union(map(_of_change, changes))
-    scopes = [of_unknown_change(row.kind, row.name, row.fields) for row in desired.rows]
+    scopes = [of_change(row.kind, row.name, row.fields, row.fields) for row in desired.rows]
     scopes += map(of_services, desired.fully_listed)
     if prune:
-        scopes += map(of_any, desired.kinds)
+        scopes += (of_change(kind, ALL) for kind in desired.kinds)
     return union(scopes)
 
 

@@ -5,11 +5,11 @@ from typing import Any
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import of_services
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
 from cli.terminal.rows import Columns, or_dash, print_rows
+from node.api.desired_state.narrowing import of_services
 from raftstate.model.rows.peering import ROUTING_FIELD
 lazy from node.api.client.results import ExportedServiceRow, ImportedServiceRow
 

@@ -4,11 +4,11 @@ import time
 
 from cli.api.client import Api
 from cli.api.enforcement import CONFIRM_FLAG, DEFAULT_WAIT_S, print_report, repetition, wait_for_proxies
-from cli.api.narrowing import Scope
 from cli.errors import CliError, NotEnforced, Rejected, UserFacingError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import echo, name_list, one_line
 from cli.terminal.progress import Progress
+from node.api.desired_state.narrowing import Scope
 from node.waiting import polls
 from raftstate.model.rows.certificates import RENEWING
 lazy from node.api.client.results import CARoot, RootClients

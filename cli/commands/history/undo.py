@@ -7,7 +7,6 @@ from functools import partial
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import INTENTION, Scope, of_any, of_change, of_unknown_change, union
 from cli.api.undo_hint import print_undo_hint, undo_command
 from cli.commands.audit_log import moment
 from cli.commands.history.output import local_time, print_change
@@ -17,6 +16,7 @@ from cli.terminal.output import Styled, echo, note, one_line
 from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import UNDO_S
+from node.api.desired_state.narrowing import ALL, Scope, of_change, union
 lazy from node.api.client.results import HistoryChange, Obstacle, UndoResult
 
 _ID = re.compile(r"[0-9]+-[0-9a-f]{8}", re.IGNORECASE)
@@ -97,16 +97,11 @@ def undo(args: Args) -> None:
 def _scope_of(result: UndoResult) -> Scope:
     """A long result lists only its first changes, and the kinds of all."""
     kinds = result.get("Kinds", []) if _count(result) > len(result["Changes"]) else []
-    return union((*map(_scope_of_change, result["Changes"]), *map(of_any, kinds)))
+    return union((*map(_scope_of_change, result["Changes"]), *(of_change(kind, ALL) for kind in kinds)))
 
 
 def _scope_of_change(change: HistoryChange) -> Scope:
     kind, _, name = change["Object"].partition("/")
-    if kind == INTENTION:
-        source, _, destination = name.rpartition("/")
-        name = f"{source} => {destination}"
-    if change["Before"] is None and change["After"] is None:  # the values are withheld
-        return of_unknown_change(kind, name, None)
     return of_change(kind, name, change["Before"], change["After"])
 
 

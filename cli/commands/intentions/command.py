@@ -16,7 +16,6 @@ from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_chang
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import print_warnings
-from cli.api.narrowing import NOTHING, Scope, of_intention, of_services, union
 from cli.api.starred_denials import refuse_in_intention
 from cli.api.undo_hint import undoable
 from cli.commands.intentions import confirmation, learn, simulate
@@ -26,6 +25,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import lower_keys, read_object
 from cli.terminal.output import Styled, called_as_consul, echo, note, one_line, print_table
 from cli.terminal.rows import print_if_json
+from node.api.desired_state.narrowing import NOTHING, Scope, of_intention, of_services, union
 from raftstate.model import reason_codes as reasons
 from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
 from raftstate.model.values.uuids import UUID
@@ -163,7 +163,6 @@ def _stored(api: Api, source: str, destination: str) -> object:
 def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> Scope:
     """Write an intention, and return what the proxies must apply."""
     action = body.get("Action") or body.get("action") or "allow"
-    only_widens = action != "deny" and body != {"Action": "allow"} and _denies_everything(api, source, destination)
     if replace:
         _replace(api, source, destination, body)
     else:
@@ -193,20 +192,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         port = row["Ports"][0] if row.get("Ports") else None
         if result := api.intentions.check(source, destination, port).find(absent=(400, 403, 409, 500)):  # a hint
             _warn_of_overrides(result)
-    if only_widens:
-        return NOTHING
-    return of_intention(source, destination, None, body) if row is None else of_intention(*_sides(row), None, row)
-
-
-def _denies_everything(api: Api, source: str, destination: str) -> bool:
-    """Whether all calls are denied, so that no intention for this pair can narrow their access."""
-    if "*" in (source, destination):
-        return False
-    result = api.intentions.check(source, destination).find(absent=(400, 403, 409, 500))
-    if result is None or result.get("Verdict") != "denied":
-        return False
-    rows = api.intentions.matching("destination", destination).find(absent=(400, 403, 409, 500)) or {}
-    return not any(row.get("Ports") for matches in rows.values() for row in matches or ())  # only one was checked
+    return of_intention(source, destination, None, None) if row is None else of_intention(*_sides(row), None, row)
 
 
 def _sides(row: IntentionRow) -> tuple[str, str]:

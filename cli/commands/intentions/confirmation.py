@@ -2,10 +2,10 @@
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, DEFAULT_WAIT_S, print_report, wait_for_proxies
-from cli.api.narrowing import ALL, Scope, of_services, union
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import note
 from cli.terminal.rows import print_if_json
+from node.api.desired_state.narrowing import ALL, Scope, of_services, union
 
 _SUBJECT_FLAGS = (
     Flag("revocations", "wait for the revocations and expulsions", switch=True),

@@ -2,10 +2,10 @@
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import REVOCATIONS
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_if_json
+from node.api.desired_state.narrowing import REVOCATIONS
 lazy from node.api.client.results import Expelled
 
 commands = Commands()

@@ -10,7 +10,6 @@ from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
 from cli.api.entry_warnings import warning_of
-from cli.api.narrowing import ACCESS_KINDS, of_change, of_unknown_change
 from cli.api.starred_denials import refuse_in_entry
 from cli.api.undo_hint import undoable
 from cli.commands.mesh.config_chain import format_chain
@@ -19,6 +18,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_object
 from cli.terminal.output import echo, print_json, print_table
 from node.api.client.subject import Read
+from node.api.desired_state.narrowing import ACCESS_KINDS, of_change
 lazy from raftstate.entries import stored_kinds
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
@@ -48,8 +48,8 @@ def _confirming(args: Args, api: Api, kind: str, name: str) -> Iterator[None]:
     yield
     after = stored(api, lambda api: api.config.entry(kind, name))
     old, new = (json.loads(state) if isinstance(state, bytes) else None for state in (before, after))
-    is_known = before != after and all(isinstance(state, bytes | None) for state in (before, after))
-    confirm(args, api, of_change(kind, name, old, new) if is_known else of_unknown_change(kind, name, new))
+    is_known = all(isinstance(state, bytes | None) for state in (before, after))
+    confirm(args, api, of_change(kind, name, old if is_known else new, new))
 
 
 def _required(args: Args, flag: str) -> str:

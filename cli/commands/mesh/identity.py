@@ -4,11 +4,11 @@ import json
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import REVOCATIONS
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import Columns, or_dash, print_rows
+from node.api.desired_state.narrowing import REVOCATIONS
 lazy from node.api.client.results import Revocation
 
 MATCHED_HEADER = "X-Lictor-Matched"

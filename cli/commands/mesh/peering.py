@@ -4,13 +4,13 @@ from typing import Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.enforcement import CONFIRM_FLAG, confirm
-from cli.api.narrowing import LINKED_TRUST
 from cli.api.undo_hint import undoable
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import Styled, echo, make_stdout_private, note, one_line
 from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.desired_state.narrowing import LINKED_TRUST
 lazy from node.api.client.results import PeeringRow
 
 _NAME = Flag("name", "this cluster's name for the peer", "NAME", required=True)

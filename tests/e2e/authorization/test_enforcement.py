@@ -35,6 +35,7 @@ from raftstate.state.commands import KVDelete, KVSet
 from raftstate.state.levels import HOLD_KEY, KEY
 from tests.support.nodes.enforcing import Site, site
 from tests.support.nodes.peering import peer
+from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, eventually
 from tests.support.sidecars.reserved_plan import with_reserved_ports
 
@@ -67,7 +68,7 @@ async def test_every_command_that_narrows_access_waits(tmp_path: Path) -> None:
         await mesh.silent(*ALLOW)
         await mesh.enforced(*DENY)
         await mesh.silent("intentions", "delete", "web", "db")
-        await mesh.silent("intentions", "create", "-verb", "GET", "web", "db")
+        await mesh.enforced("intentions", "create", "-verb", "GET", "web", "db")
         await mesh.enforced("intentions", "create", "-replace", "-verb", "PUT", "web", "db")
         await mesh.enforced("intentions", "delete", "web", "db")
         await mesh.enforced("intentions", "create", "-deny", "*", "*", on="2 proxies")
@@ -287,6 +288,10 @@ async def test_gateways_confirm_what_they_enforce(tmp_path: Path) -> None:
         await mesh.silent("intentions", "create", "-deny", "web", "cache")
         await mesh.enforced("identity", "revoke", "-service", "web", on="2 proxies")
         await mesh.enforced("config", "delete", "-kind", "ingress-gateway", "-name", "edge")
+        mesh.mute("edge-1")
+        listener = {"Port": free_ports(1)[0], "Protocol": "tcp", "Services": [{"Name": "db"}]}
+        added = {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [listener]}
+        assert "edge-1" in await mesh.behind("config", "write", file(tmp_path, added)), "an addition waits too"
         mesh.mute("egress-1")
         assert "egress-1" in await mesh.behind("intentions", "create", "-deny", "job", "db")
         assert "egress-1" in await mesh.behind("config", "write", file(tmp_path, links | {"Services": []}))

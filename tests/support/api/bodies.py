@@ -119,6 +119,7 @@ BODIES: dict[str, list[Any]] = {
         {"Name": "s", "Node": "n1", "NodeChecks": ["serfHealth"], "LockDelay": "1s", "TTL": "10s"}
     ],
     "PUT /v1/txn": [[{"KV": KV}], [{"Node": {"Verb": "set", "Node": {"Node": "ext", "Address": "10.0.0.9"}}}]],
+    "PUT /v1/internal/ui/enforcement-scope": [[{"Object": "mesh/mesh", "Before": {}, "After": {}}]],
     "PUT /v1/mesh/verdicts": [{"Pairs": [["a", "b"]], "Intentions": [INTENTION | {"Action": "allow"}], "Delete": []}],
     "PUT /v1/mesh/simulate": [{"Intentions": [INTENTION | {"Action": "allow"}], "Delete": [], "Default": "deny"}],
     "PUT /v1/batch": [

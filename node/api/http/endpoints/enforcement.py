@@ -2,13 +2,15 @@
 
 import asyncio
 from collections.abc import Sequence
+from typing import Any
 
 from aiohttp import web
 from msgspec.structs import replace
 
+from node.api.desired_state.narrowing import of_change, union
 from node.api.http.endpoints.intentions import resolve_reference
 from node.api.http.reads.shared_datacenters import read_shared
-from node.api.http.requests.context import BODY, Context, Routes
+from node.api.http.requests.context import BODY, FILTER, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.requests.options import given_wait_s, query_uint
 from node.api.http.requests.permit import may_read, require_permissions
@@ -21,6 +23,7 @@ from node.api.http.responses.enforcement import (
 )
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.account_names import identity_of
+from node.api.http.writes.writing import body_as
 from node.backend.acl.permissions import Permission, intention_permission
 from node.backend.protocol.enforcement_rpcs import (
     WAIT_S_MAX,
@@ -38,6 +41,7 @@ from raftstate.acl import READ
 from raftstate.model.rows.intention import WILDCARD
 from raftstate.model.rows.peering import Peering
 from raftstate.model.values.clusters import peer_of
+from raftstate.model.wire import Wire
 
 routes = Routes("connect", read=BODY)
 NAMES_MAX = 500
@@ -71,6 +75,27 @@ async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
     if {Subject.REVOCATIONS, Subject.ROOTS}.intersection(question.subjects) and not ctx.is_remote:
         problems += await _peers(ctx, question.subjects, has_proxies=bool(enforced or problems))
     return json_response(report_of(enforced, problems, result.index, is_strict=question.awaits_down))
+
+
+class ChangeBody(Wire, frozen=True):
+    """The change of one object, as in the history."""
+
+    object: str = ""
+    before: dict[str, Any] | None = None
+    after: dict[str, Any] | None = None
+
+
+@routes.add(
+    "PUT", "/v1/internal/ui/enforcement-scope", access=FILTER, body=list[ChangeBody], response=list[list[str]]
+)
+async def enforcement_scope(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The parameters of ``connect/enforcement`` that cover these changes, for the web UI. It reads no state."""
+    changes = await body_as(ctx, request, list[ChangeBody])
+    try:
+        scope = union(of_change(*item.object.partition("/")[::2], item.before, item.after) for item in changes)
+        return json_response(scope.params())
+    except AttributeError, LookupError, TypeError:
+        raise BadRequest("Before and After must be as the API returns them") from None
 
 
 async def _question(ctx: Context, request: web.Request) -> GetEnforcement:

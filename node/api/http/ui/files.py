@@ -17,7 +17,6 @@ from node.tasks import LOADING
 from raftstate.entries import KINDS
 from raftstate.entries.key_material import SECRET_FIELDS
 from raftstate.entries.kinds.definition import Kind
-from raftstate.model.values.enforcers import ENFORCERS
 from raftstate.state.global_objects import LOCAL_KINDS
 
 routes = Routes("ui", read=OPEN)
@@ -84,7 +83,6 @@ def _editor_schema(kind: Kind) -> dict[str, object]:
         "alwaysIncluded": kind.always_included,
         "secrets": SECRET_FIELDS.get(kind.name, ()),
         "isGlobal": kind.name not in LOCAL_KINDS,
-        "enforcers": ENFORCERS.get(kind.name, ()),
     }
 
 

@@ -2,6 +2,7 @@
 import { get, path, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
+import { confirmEntry } from "../intentions/enforcement.js";
 import { confirm } from "../parts/dialog.js";
 import { toast } from "../parts/toast.js";
 import { editable } from "./kinds.js";
@@ -45,6 +46,7 @@ async function defaultsOf(service) {
   async function write(message) {
     if (!(await send("PUT", `/v1/config?cas=${stored?.ModifyIndex ?? 0}`, entry))) throw new Error(`Someone else has changed the service-defaults of ${service}. Try again.`);
     toast(message);
+    confirmEntry(`The service-defaults of ${service}`, entry.Kind, service, stored);
     return true;
   }
   return { entry, write };

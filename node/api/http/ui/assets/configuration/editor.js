@@ -7,7 +7,7 @@ import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { historyButton } from "../history/list.js";
-import { confirmEnforcement, scopeOfEntry } from "../intentions/enforcement.js";
+import { confirmEntry } from "../intentions/enforcement.js";
 import { toast } from "../parts/toast.js";
 import { RENAMED, entryField, parsedEntry, toJson } from "./entry.js";
 import { FORMS } from "./forms/index.js";
@@ -18,8 +18,6 @@ import { confirmRemovals } from "./removals.js";
 const LIST = "/ui/configuration";
 
 const labelOf = (kind) => KINDS[kind]?.label ?? kind;
-
-const confirmEntry = (entry) => confirmEnforcement(`${labelOf(entry.Kind)} ${entry.Name}`, scopeOfEntry(entry));
 
 const about = (kind) => [
   h("h2", {}, labelOf(kind)),
@@ -51,10 +49,10 @@ export async function edit(page, kind, name) {
 
   async function store(entry) {
     const index = mine.index();
-    const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
-    if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return false;
+    const replaced = mine.row()?.ModifyIndex === index ? mine.row() : null;
+    if (replaced && FORMS.has(kind) && !(await confirmRemovals(editable(replaced), entry))) return false;
     if (!(await send("PUT", `/v1/config?cas=${index}&refuse-stars`, entry))) throw new Error("Someone else has changed this entry. See above.");
-    confirmEntry({ ...entry, Kind: kind, Name: name });
+    confirmEntry(`${labelOf(kind)} ${name}`, kind, name, replaced);
     return true;
   }
 
@@ -76,8 +74,8 @@ export async function edit(page, kind, name) {
     effect: () => deletionEffect(kind),
     scope: () => scopeNote(isGlobalKind(kind)),
     write: (row) => send("DELETE", path`/v1/config/${kind}/${name}?cas=${row.ModifyIndex}`),
-    then() {
-      confirmEntry({ Kind: kind, Name: name });
+    then(row) {
+      confirmEntry(`${labelOf(kind)} ${name}`, kind, name, row);
       page.go(LIST);
     },
   });
@@ -164,7 +162,7 @@ export async function create(page, query) {
     }
     if (!(await send("PUT", "/v1/config?cas=0&refuse-stars", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
-    confirmEntry(entry);
+    confirmEntry(`${labelOf(entry.Kind)} ${entry.Name}`, entry.Kind, entry.Name);
     page.go(entryLink(entry.Kind, entry.Name), { replace: true });
   }
 

@@ -3,7 +3,7 @@ import { get, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { fill, h } from "../dom.js";
 import { sleep } from "../follow.js";
-import { confirmEnforcement, scopeOfKind } from "../intentions/enforcement.js";
+import { confirmChanges } from "../intentions/enforcement.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
 import { form } from "../parts/form.js";
@@ -64,7 +64,7 @@ async function offer(title, [verb, done], urls) {
     isWriting = true;
     const result = combined(await write(urls, plans));
     toast(...describeResult(result, done));
-    confirmEnforcement(done, result.Kinds.flatMap((kind) => scopeOfKind(kind)));
+    confirmChanges(done, changesOf(result));
     close(true);
   }
 
@@ -86,6 +86,12 @@ async function write(urls, plans) {
     results.push(result);
   }
   return results;
+}
+
+/** A long result lists only its first changes, and the kinds of all. */
+function changesOf({ Changes, Kinds, Created, Updated, Deleted }) {
+  const listed = Changes.filter((one) => !isKey(one)).map(({ Object: id, Before, After }) => ({ Object: id, Before, After }));
+  return Created + Updated + Deleted > Changes.length ? [...listed, ...Kinds.map((kind) => ({ Object: `${kind}/*` }))] : listed;
 }
 
 /** Return the text and the tone of a result's message. */

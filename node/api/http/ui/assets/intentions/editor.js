@@ -11,10 +11,10 @@ import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { auditedServices } from "../traffic/live.js";
 import { ANY, PAIR, callerOf, effect, ofInstance, unenforced, withJwt } from "./rows.js";
-import { confirmEnforcement, scopeOfIntention } from "./enforcement.js";
+import { confirmIntention } from "./enforcement.js";
 import { permissions } from "./permissions.js";
 import { preview } from "./preview.js";
-import { conditionsOf, pairOf } from "./rule.js";
+import { pairOf } from "./rule.js";
 import { liveVerdicts } from "./verdicts.js";
 
 const reference = (name, service) => (service ? `${service}:${name}` : name);
@@ -23,7 +23,7 @@ const destinationReference = (row) => reference(row.DestinationName, row.Destina
 /** Return an intention's ID in the audit log. */
 const idOf = (row) => `intention/${sourceReference(row)}/${destinationReference(row)}`;
 
-const confirmIntention = (row) => confirmEnforcement(pairOf(row), scopeOfIntention(sourceReference(row), destinationReference(row)));
+const confirmRow = (row, before) => confirmIntention(pairOf(row), sourceReference(row), destinationReference(row), before);
 
 const VERBS = { allow: "allows the calls", deny: "denies the calls", requests: "decides by request" };
 /** Say that an intention for instances overrides another. */
@@ -93,8 +93,7 @@ export function edit(given, state, live) {
       if (now) await send("PUT", path`/v1/connect/intentions/${given.ID}?refuse-stars`, body);
       else await create(isNew ? body : { ...body, SourceName: sourceReference(given), DestinationName: destinationReference(given), JWT: withJwt({ ...given, Action: body.Action }) ? given.JWT : undefined });
       toast(`${name} ${now ? "saved" : "created"}`);
-      const written = { ...given, Action: undefined, Permissions: undefined, ...body };
-      if (effect(written) !== "allow" || conditionsOf(written)) confirmIntention(written);
+      confirmRow(isNew ? body : given, now);
     }
     close();
   }
@@ -159,7 +158,7 @@ async function ask(opened, state) {
       submit: async () => {
         await send("PUT", "/v1/batch", [{ Verb: "delete", Intention: { ID: given.ID }, Index: given.ModifyIndex }]);
         toast(`Intention ${pairOf(given)} deleted`);
-        if (effect(given) !== "deny") confirmIntention(given);
+        confirmRow(given, given);
         close(true);
       },
     }),

@@ -1,45 +1,49 @@
 // Tells the user whether the proxies enforce a change that may narrow access, as the commands do.
-import { get, token } from "../api.js";
-import { KINDS } from "../configuration/kinds.js";
+import { evaluate, get, path, token } from "../api.js";
 import { plural } from "../parts/format.js";
 import { toast } from "../parts/toast.js";
-import { ANY } from "./rows.js";
 
 const WAIT = "5s";
+const AGAIN_MS = 2000;
 const HOSTS_MAX = 5;
-const ofService = (name) => [["subject", "intentions"], ["service", name]];
-const instancesAmong = (...sides) => sides.filter((side) => side.includes(":") && !side.startsWith("peer:")).map((side) => ["instance", side]);
+const ON_ANY_VIEW = { quiet: true, signal: null };
 
-/** Return whose proxies apply an intention, as parameters of /v1/connect/enforcement. Each side may be `SERVICE:INSTANCE`. */
-export function scopeOfIntention(source, destination) {
-  return [...ofService(destination), ...instancesAmong(source, destination)];
-}
+/** Like `confirmChanges`, for an intention that was just written or deleted. Each side may be `SERVICE:INSTANCE`. */
+export const confirmIntention = (what, source, destination, before) =>
+  confirmStored(what, `intention/${source} => ${destination}`, path`/v1/connect/intentions/exact?source=${source}&destination=${destination}`, before);
 
-/** Return the same for an object of a kind; nothing if that kind does not decide about access. See raftstate/model/values/enforcers.py. */
-export function scopeOfKind(kind, name = ANY) {
-  if (kind === "intention") return ofService(name);
-  const scopes = { gateways: [["subject", "gateways"]], "named-service": ofService(name), "all-services": ofService(ANY) };
-  return (KINDS[kind]?.enforcers ?? []).flatMap((proxies) => scopes[proxies]);
-}
+/** The same for a configuration entry. */
+export const confirmEntry = (what, kind, name, before) => confirmStored(what, `${kind}/${name}`, path`/v1/config/${kind}/${name}`, before);
 
-/** Return the same for an entry that was just written, with the instances that its intentions restrict. */
-export function scopeOfEntry(entry) {
-  const field = (object, name) => Object.entries(object).find(([key]) => key.toLowerCase() === name)?.[1];
-  const sources = entry.Kind === "service-intentions" ? [field(entry, "sources") ?? []].flat() : [];
-  const restricted = sources.filter((source) => !field(source, "peer") && (field(source, "action") !== "allow" || field(source, "ports")));
-  const instances = restricted.flatMap((source) => instancesAmong(field(source, "name") ?? "", entry.Name));
-  return [...scopeOfKind(entry.Kind, entry.Name), ...instances];
-}
+/** What is stored may differ from what was sent, for example by an inherited JWT. */
+const confirmStored = (what, id, url, Before) =>
+  get(url, { ...ON_ANY_VIEW, missing: true }).then((After) => ({ Before, After }), () => ({})).then((states) => confirmChanges(what, [{ Object: id, ...states }]));
 
-/** Wait for the proxies in `scope` after a write, and show the result, also on another view. `what`: the change. */
-export async function confirmEnforcement(what, scope) {
-  if (!scope.length) return;
+/** Wait for the proxies that the node names for these changes, given as in the history. Show the result, also on another view. */
+export async function confirmChanges(what, changes) {
   const writer = token.get();
-  const stopWaiting = toast(`${what}: waiting for the proxies…`, "note");
-  const query = new URLSearchParams([...scope, ["wait", WAIT]]);
-  const result = await get(`/v1/connect/enforcement?${query}`, { quiet: true, signal: null }).then(describe, (error) => [`cannot confirm that the proxies have applied it: ${error.message}`, "warn"]);
-  stopWaiting();
-  if (result && token.get() === writer) toast(`${what}: ${result[0]}`, result[1]);
+  let shown = null;
+  const show = (result) => {
+    shown?.close();
+    shown = result && token.get() === writer ? toast(`${what}: ${result[0]}`, result[1]) : null;
+  };
+  try {
+    const { data: scope } = await evaluate("/v1/internal/ui/enforcement-scope", changes, ON_ANY_VIEW);
+    if (!scope.length) return;
+    show(["waiting for the proxies…", "note"]);
+    const ask = (...more) => get(`/v1/connect/enforcement?${new URLSearchParams([...scope, ...more])}`, ON_ANY_VIEW);
+    let report = await ask(["wait", WAIT]);
+    show(describe(report));
+    // Until the message is closed, it follows the proxies that may still catch up.
+    while (shown?.isOpen() && report.Problems.some(({ State }) => ["behind", "down"].includes(State))) {
+      await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+      const last = report;
+      if (!document.hidden) report = await ask(["at", last.Index]).catch(() => last);
+      if (shown.isOpen() && String(describe(report)) !== String(describe(last))) show(describe(report));
+    }
+  } catch (error) {
+    show([`cannot confirm that the proxies have applied it: ${error.message}`, "warn"]);
+  }
 }
 
 /** Return a report's text and tone; null if no proxy is affected. */

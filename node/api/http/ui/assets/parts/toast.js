@@ -5,7 +5,7 @@ import { icon } from "./icon.js";
 const SHOWN_MS = 5000;
 const ICONS = { good: "check", warn: "warning", bad: "cross", note: "info" };
 
-/** Show a notification: toast("Key saved"). `tone`: good, warn, bad, or note for work in progress. Return a function that closes it. */
+/** Show a notification: toast("Key saved"). `tone`: good, warn, bad, or note for work in progress. Return `{ close, isOpen }`. */
 export function toast(text, tone = "good") {
   const close = () => element.remove();
   const element = h(
@@ -17,7 +17,7 @@ export function toast(text, tone = "good") {
   );
   document.getElementById("toasts").append(element);
   if (tone === "good") setTimeout(close, SHOWN_MS);
-  return close;
+  return { close, isOpen: () => element.isConnected };
 }
 
 export const closeToasts = () => document.getElementById("toasts").replaceChildren();
